@@ -21,9 +21,9 @@ use crate::read::catch_up::CatchUpSettings;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ObserverAddress {
-    /// Its node id.
+    /// The observer's node ID.
     pub id: u64,
-    /// host:port.
+    /// The observer's host:port.
     pub address: String,
 }
 
@@ -65,41 +65,42 @@ pub enum ReadMode {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ServerConfig {
-    /// Identity of the cluster, 32 hexadecimal digits.
+    /// The cluster's ID: 32 hexadecimal digits, not all zero.
     pub cluster_id: String,
-    /// This node's number, from 1, unique in the cluster.
+    /// This node's ID: at least 1, and unique in the cluster.
     pub node_id: u64,
-    /// A human-readable name.
+    /// A human-readable name for this node.
     pub name: String,
-    /// Rack, host or zone: replicas of a partition go to distinct ones. Empty = the node's name.
+    /// This node's rack, host or zone. The replicas of a partition are placed in distinct fault domains. Empty = the
+    /// node's name.
     pub fault_domain: String,
     /// The directory for segments, key runs and the node's identity.
     pub data_dir: PathBuf,
-    /// Where the write-ahead log lives; default `data_dir/wal`.
+    /// The directory for the write-ahead log (WAL). Default: `data_dir/wal`.
     pub wal_dir: Option<PathBuf>,
-    /// Size of the write-ahead log.
+    /// The size of the WAL: `production` (2 GB, written in full at the first start) or `dev` (64 MB).
     pub wal_size: WalSize,
-    /// Listener for clients.
+    /// The ip:port on which to accept clients.
     pub listen: SocketAddr,
-    /// Listener for the other data nodes.
+    /// The ip:port on which to accept other data nodes.
     pub peer_listen: SocketAddr,
     /// The host:port advertised to clients. Default: `listen`.
     pub advertise: Option<String>,
     /// The host:port advertised to other nodes. Default: `peer_listen`.
     pub peer_advertise: Option<String>,
-    /// Listener for Prometheus; none = no metrics.
+    /// The ip:port on which to serve Prometheus metrics. Unset = no metrics.
     pub metrics_listen: Option<SocketAddr>,
-    /// What a leader does when it cannot renew its lease.
+    /// What a leader does when it cannot renew its lease: `stop` serving, or continue with `read_index`.
     pub observer_loss: ObserverLossSetting,
-    /// How linearizable reads are confirmed.
+    /// How a leader confirms linearizable reads: with a majority (`read_index`), or by its `lease`.
     pub reads: ReadMode,
-    /// All observers.
+    /// The ID and address of every observer.
     pub observers: Vec<ObserverAddress>,
     /// Allows unencrypted listeners on addresses other than loopback.
     pub allow_plaintext: bool,
-    /// Log file; none = standard error.
+    /// The file to append logs to. Unset = standard error.
     pub log_file: Option<PathBuf>,
-    /// Filter for logs, as in `RUST_LOG`.
+    /// The log filter, in the syntax of `RUST_LOG`.
     pub log_filter: String,
     /// Exit when the parent process exits. Used by `quorate dev`.
     pub die_with_parent: bool,
@@ -123,15 +124,15 @@ pub struct ServerConfig {
     /// A leader whose oldest uncommitted entry is this old refuses low-priority publishes. It refuses normal priority
     /// at twice this age, and core priority at four times.
     pub degraded_after_ms: u64,
-    /// Bytes that all tail caches of the node may hold together.
+    /// Total size of the tail caches, which keep the newest records of each led partition in memory.
     pub tail_cache_bytes: u64,
     /// Size of the block cache for catch-up reads. Each MiB serves about ten readers. With more readers, or with
     /// records above 64 KiB, blocks are read more than once.
     pub catch_up_cache_bytes: u64,
     /// Threads that read segments for catch-up reads. 0 = half of the CPUs, between 2 and 8.
     pub catch_up_threads: usize,
-    /// Rate limit for all catch-up reads together. It backs off to 16 MiB/s while publishing is behind. The default,
-    /// 512 MiB/s, leaves more than half of a 10 Gbit/s link and of an NVMe disk to publishing.
+    /// Rate limit for all catch-up reads together. While publishing is behind, it backs off to as little as 16 MiB/s.
+    /// The default, 512 MiB/s, leaves more than half of a 10 Gbit/s link and of an NVMe disk to publishing.
     pub catch_up_bytes_per_second: u64,
     /// Threads that serve client connections. 0 = half of the CPUs, between 1 and 8.
     pub client_threads: usize,
@@ -142,9 +143,9 @@ pub struct ServerConfig {
     /// bytes of disk. Topics that would need more are refused. Above the limit, the longest key windows shrink on all
     /// their replicas.
     pub node_keys_max: u64,
-    /// Bytes that may wait for the storage thread before publishes are refused `BUSY`.
+    /// Bytes that may be queued for the storage thread before publishes are refused with `BUSY`.
     pub storage_queue_bytes: u64,
-    /// A segment is closed and a new one begun at this length.
+    /// A new segment starts once the current one reaches this size.
     pub segment_bytes: u64,
     /// Below this much free disk space, publishes are refused and leaders are handed off (protocol B5).
     pub disk_soft_bytes: u64,
@@ -154,8 +155,8 @@ pub struct ServerConfig {
     pub disk_soft_inodes: u64,
     /// Like `disk_hard_bytes`, for inodes. 0 = disabled.
     pub disk_hard_inodes: u64,
-    /// Size of the ballast file, which is deleted when the disk is full so that essential writes can continue. 0 =
-    /// none.
+    /// Size of the ballast file, which is deleted when the disk is full so that essential writes can continue. 0
+    /// disables it.
     pub disk_ballast_bytes: u64,
     /// Rate limit of the scrub, which finds damaged data before a reader does (protocol B6). 0 = no scrub.
     pub scrub_bytes_per_second: u64,
@@ -270,7 +271,7 @@ impl ServerConfig {
         {
             if address.ip().is_unspecified() && advertised_as.is_none() {
                 errors.push(format!(
-                    "nobody can connect to {address}: set {name} to the host:port that others reach this node at"
+                    "clients and peers cannot connect to {address}: set {name} to this node's reachable host:port"
                 ));
             }
         }
@@ -311,13 +312,13 @@ impl ServerConfig {
         }
     }
 
-    /// The protocol's durations.
+    /// The protocol's timeouts and intervals.
     #[must_use]
     pub fn timing(&self) -> Timing {
         Timing::default()
     }
 
-    /// Bounds of the node's core.
+    /// The limits for the node's core.
     #[must_use]
     pub fn limits(&self) -> NodeLimits {
         NodeLimits {
@@ -362,7 +363,7 @@ impl ServerConfig {
         }
     }
 
-    /// Bounds of reads behind the tail caches.
+    /// The settings for catch-up reads.
     #[must_use]
     pub fn catch_up(&self) -> CatchUpSettings {
         CatchUpSettings {
@@ -378,7 +379,7 @@ impl ServerConfig {
         thread_count(self.client_threads, 1)
     }
 
-    /// The disks of the data directory and of the WAL, as far as these exist.
+    /// The file systems that hold the data directory and the WAL. Directories that do not exist yet are left out.
     ///
     /// # Errors
     /// A directory cannot be examined.
@@ -387,37 +388,37 @@ impl ServerConfig {
         disks.map_err(|e| ServerError::io("cannot examine the disks", e))
     }
 
-    /// The cluster's identity; call after [`Self::validate`].
+    /// The cluster's ID. Call [`Self::validate`] first.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         ClusterId::from_hex(&self.cluster_id).unwrap_or(ClusterId::NONE)
     }
 
-    /// This node's id.
+    /// This node's ID.
     #[must_use]
     pub fn node(&self) -> NodeId {
         NodeId(self.node_id)
     }
 
-    /// Where the write-ahead log lives.
+    /// The directory of the WAL.
     #[must_use]
     pub fn wal_dir(&self) -> PathBuf {
         self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join("wal"))
     }
 
-    /// host:port for clients.
+    /// The host:port advertised to clients.
     #[must_use]
     pub fn client_address(&self) -> String {
         self.advertise.clone().unwrap_or_else(|| self.listen.to_string())
     }
 
-    /// host:port for other data nodes.
+    /// The host:port advertised to other data nodes.
     #[must_use]
     pub fn peer_address(&self) -> String {
         self.peer_advertise.clone().unwrap_or_else(|| self.peer_listen.to_string())
     }
 
-    /// Rack, host or zone.
+    /// This node's fault domain.
     #[must_use]
     pub fn domain(&self) -> &str {
         if self.fault_domain.is_empty() {
@@ -439,7 +440,7 @@ impl ServerConfig {
         Duration::from_secs(self.scrub_interval_s)
     }
 
-    /// How long closing may take.
+    /// Time allowed for closing, after the drain.
     #[must_use]
     pub fn shutdown_timeout(&self) -> Duration {
         Duration::from_millis(self.shutdown_timeout_ms)
@@ -459,7 +460,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_and_pace_that_make_no_sense_are_refused_by_name() {
+    fn invalid_thresholds_and_rates_are_refused_by_name() {
         let valid = ServerConfig {
             cluster_id: "0000000000000000000000000000002a".to_owned(),
             node_id: 1,

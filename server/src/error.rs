@@ -15,17 +15,17 @@ pub const EXIT_DISK: i32 = 74;
 pub const EXIT_HUNG: i32 = 75;
 /// Exit status after the observers refused this node permanently. The supervisor does not restart it (protocol S2).
 pub const EXIT_REFUSED: i32 = 77;
-/// Exit status for a mistake in the configuration, or a data directory that is not this node's: the supervisor does not
-/// restart.
+/// Exit status for an invalid configuration, or for another node's data directory. The supervisor does not restart the
+/// node.
 pub const EXIT_CONFIG: i32 = 78;
 
 /// A failed start or an unrequested stop. Each message is one line for the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The configuration contradicts itself or misses something.
+    /// A setting is missing, invalid or contradicts another.
     #[error("configuration: {0}")]
     Config(String),
-    /// The data directory is in use, foreign, or of a newer format.
+    /// The data directory is in use, belongs to another node, or has a newer format.
     #[error("data directory {path}: {what}")]
     DataDir {
         /// The directory.
@@ -39,20 +39,20 @@ pub enum ServerError {
     /// A listener could not be opened.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// The metrics' listener could not be opened.
+    /// The metrics listener could not be opened.
     #[error(transparent)]
     Metrics(#[from] TelemetryError),
     /// The write-ahead log could not be opened.
     #[error("write-ahead log: {0}")]
     Wal(String),
-    /// Reading or writing files of the storage failed.
+    /// Reading or writing the partitions' files failed.
     #[error("storage: {0}")]
     Storage(String),
     /// The observers refuse this identity.
     #[error("refused by the observers: {0}")]
     Refused(String),
     /// The disk is new, and the incarnation was raised above the old disk's. The node must restart.
-    #[error("this node's disk is a new one: starting again with a greater incarnation")]
+    #[error("this node has a new disk: restarting with a higher incarnation")]
     NewDisk,
     /// The child process could not be started or watched.
     #[error("supervisor: {0}")]
@@ -87,7 +87,7 @@ impl From<StorageError> for ServerError {
 }
 
 impl ServerError {
-    /// The data directory at `path` can't be used.
+    /// Wraps an error from the data directory at `path`.
     pub fn data_dir(path: &Path, error: &DataDirError) -> Self {
         if error.is_transient() {
             Self::Transient(error.to_string())

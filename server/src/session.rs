@@ -1,4 +1,4 @@
-//! The node's sessions with the observers: one stream each, opened again for as long as the node lives.
+//! The node's sessions with the observers: one stream to each, which reconnects for as long as the node runs.
 
 use std::time::{Duration, Instant};
 
@@ -10,63 +10,64 @@ use quorate_proto::internal::session_client::SessionClient;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Messages that wait for an observer's connection: some minutes of beats. A fuller queue is a broken session.
+/// Messages queued for one observer, or several minutes of heartbeats. A full queue means that the session is broken.
 const QUEUE_LEN: usize = 1_024;
-/// As the observers' side has it.
+/// The largest message accepted. It matches the observers' limit.
 const MESSAGE_MAX: usize = 64 << 20;
 const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(100);
 const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
-/// What a session tells the shell.
+/// An event from a session, for the shell.
 #[derive(Debug)]
 pub enum SessionEvent {
-    /// It is open; what is put into `queue` is sent.
+    /// The session has opened.
     Opened {
-        /// With whom.
+        /// The observer.
         observer: NodeId,
-        /// Its queue.
+        /// Messages put here are sent to the observer.
         queue: mpsc::Sender<internal::SessionUp>,
     },
-    /// A message came.
+    /// A message has arrived.
     Message {
-        /// From whom.
+        /// The sender.
         observer: NodeId,
-        /// What.
+        /// The message.
         message: Box<SessionDown>,
     },
-    /// It broke.
+    /// The session has ended.
     Closed {
-        /// With whom.
+        /// The observer.
         observer: NodeId,
     },
 }
 
-/// Keeps a session with one observer for ever.
+/// Keeps a session open with one observer, and reconnects with backoff. Never returns.
 pub async fn maintain(observer: NodeId, address: String, on_event: impl Fn(SessionEvent)) {
     let mut delay = MIN_RECONNECT_DELAY;
     loop {
         let started_at = Instant::now();
         match run_session(observer, &address, &on_event).await {
-            // One that ends at once was refused: that does not pass within milliseconds.
+            // A session that ends at once was refused. That does not change within milliseconds, so keep backing off.
             Ok(()) if started_at.elapsed() < MAX_RECONNECT_DELAY => {}
             Ok(()) => {
                 delay = MIN_RECONNECT_DELAY;
-                tracing::warn!(%observer, %address, "the session ended");
+                tracing::warn!(%observer, %address, "lost the session with an observer; reconnecting");
             }
-            Err(error) => tracing::debug!(%observer, %address, %error, "no session"),
+            Err(error) => tracing::debug!(%observer, %address, %error, "cannot open a session"),
         }
         tokio::time::sleep(delay).await;
         delay = (delay * 2).min(MAX_RECONNECT_DELAY);
     }
 }
 
-/// One session from its opening to its end. An error: it never opened.
+/// Runs one session until it ends. Returns an error if it never opened.
 async fn run_session(observer: NodeId, address: &str, on_event: &impl Fn(SessionEvent)) -> Result<(), String> {
     let channel = dial::observer(address).await.map_err(|e| e.to_string())?;
     let (queue, outgoing) = mpsc::channel(QUEUE_LEN);
-    // The core says hello as soon as it hears of the session; the observer may wait for that before it answers.
+    // Report the session before the call returns, because the observer may wait for the core's hello before it
+    // responds.
     on_event(SessionEvent::Opened { observer, queue });
-    // The whole directory may come (M5), in one message.
+    // One message may carry the whole directory (protocol M5).
     let mut client = SessionClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
     let opened = client.open(ReceiverStream::new(outgoing)).await;
     let result = match opened {
@@ -76,7 +77,7 @@ async fn run_session(observer: NodeId, address: &str, on_event: &impl Fn(Session
                 match messages.message().await {
                     Ok(Some(message)) => match SessionDown::try_from(message) {
                         Ok(message) => on_event(SessionEvent::Message { observer, message: Box::new(message) }),
-                        Err(error) => tracing::warn!(%observer, %error, "a message that means nothing"),
+                        Err(error) => tracing::warn!(%observer, %error, "ignoring a malformed session message"),
                     },
                     Ok(None) | Err(_) => break Ok(()),
                 }

@@ -232,7 +232,7 @@ fn a_hanging_disk_makes_its_node_exit_with_status_75() {
     publish(&cluster, 50, 100);
     until("another leader", || leader(&cluster)["leader"].as_str().is_some_and(|now| now != first));
     until("the alarm", || why_json(&cluster).contains("wal-stalled"));
-    until("the node's exit message", || cluster.logs().contains("leaving with status 75"));
+    until("the node's exit message", || cluster.logs().contains("exiting with status 75"));
     volume.thaw().unwrap_or_else(|e| panic!("{e}"));
     until("its supervisor to see it", || cluster.logs().contains("Some(75)"));
     until("the node again", || disk_of(&cluster, number as u64).is_empty());

@@ -290,7 +290,7 @@ fn out_of_range(view: &PartitionView, offset: Offset, state: View) -> Refusal {
     } else {
         format!("{offset} is beyond the end of the log at {high}; the earliest is {low}")
     };
-    let action = "ask for the earliest or latest offset, or one by time (ListOffsets), and decide where to go on";
+    let action = "look up the earliest or latest offset, or one by time (ListOffsets), and fetch from there";
     Refusal::new(Reason::OffsetOutOfRange, what, view.subject(), action)
 }
 

@@ -159,7 +159,7 @@ impl Broker {
             Reason::ClusterMismatch,
             "the request is meant for another cluster",
             format!("this is cluster {cluster}, {node}"),
-            "check the addresses and the cluster id that the client was given",
+            "check the client's addresses and cluster ID",
         ))
     }
 

@@ -35,7 +35,7 @@ pub struct KeyQuery {
 impl KeyQuery {
     fn hashed(&self, view: &PartitionView) -> Result<KeyToResolve, Refusal> {
         if self.idempotency_key.is_empty() {
-            let what = "the request names no idempotency key";
+            let what = "the request has no idempotency key";
             return Err(Refusal::new(Reason::InvalidArgument, what, view.subject(), "set `idempotency_key`"));
         }
         Ok(KeyToResolve { key: key_hash(&self.idempotency_key), created_at: self.created_at })

@@ -54,7 +54,7 @@ impl Broker {
         let (window, cost) = (&caller.connection.publishes, request.cost());
         let in_flight = window.try_acquire(cost).ok_or_else(|| {
             let what = format!("more than {} bytes of this connection's publishes are in flight", window.limit());
-            let action = "wait for responses before you send more, or use a stream, which waits by itself";
+            let action = "wait for responses before sending more, or use a stream, which applies backpressure";
             Refusal::new(Reason::Busy, what, self.node().to_string(), action).retry_after(BUSY_DELAY)
         })?;
         let busy = || node_busy(self.node().to_string());
@@ -73,8 +73,8 @@ impl Broker {
             return Err(busy());
         }
         outcome.await.unwrap_or_else(|_| {
-            let what = "the node closed before the batch's outcome was known";
-            let action = "send the same batch again, with the same producer id and sequence, to the leader";
+            let what = "the node shut down before the batch's outcome was known";
+            let action = "retry at the leader with the same producer ID and sequence; duplicates are detected";
             Err(Refusal::new(Reason::Handoff, what, group.to_string(), action).with_unknown_outcome())
         })
     }
@@ -160,12 +160,12 @@ impl Publisher<'_> {
 fn quota_refusal(principal: &Principal, exceeded: QuotaExceeded) -> Refusal {
     let (what, action, delay) = match exceeded {
         QuotaExceeded::Rate { limit, retry_after } => {
-            let what = format!("it publishes more than {limit} bytes a second to this node");
+            let what = format!("the publish rate on this node exceeds {limit} bytes per second");
             (what, "send less, or raise `principal_bytes_per_second`", retry_after)
         }
         QuotaExceeded::InFlight { limit, retry_after } => {
-            let what = format!("more than {limit} bytes of its publishes are in flight at this node");
-            (what, "wait for responses before you send more, or raise `principal_max_bytes`", retry_after)
+            let what = format!("more than {limit} bytes of publishes are in flight on this node");
+            (what, "wait for responses before sending more, or raise `principal_max_bytes`", retry_after)
         }
     };
     Refusal::new(Reason::Quota, what, format!("principal {principal}"), action).retry_after(delay)

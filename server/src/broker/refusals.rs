@@ -20,7 +20,7 @@ const ASSIGNMENT_DELAY: Duration = Duration::from_millis(500);
 const STORAGE_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) fn node_busy(subject: String) -> Refusal {
-    Refusal::new(Reason::Busy, "too many requests wait at this node", subject, "try again after the delay")
+    Refusal::new(Reason::Busy, "the node's request queue is full", subject, "retry after the delay")
         .retry_after(BUSY_DELAY)
 }
 
@@ -29,7 +29,7 @@ pub(super) fn not_hosted(node: NodeId, topic: &TopicName, partition: u32, topic_
         Reason::UnknownTopic,
         if topic_known { "the topic has no such partition on this node" } else { "no such topic on this node" },
         format!("{}/{partition} on {node}", topic.short()),
-        "topics are never created by use: create it (`quorate topic create`), or ask the observers for the route",
+        "create the topic (`quorate topic create`), or refresh the routes; topics are not created automatically",
     )
     .retry_after(ASSIGNMENT_DELAY)
 }
@@ -44,7 +44,7 @@ pub(super) fn not_serving(node: NodeId, view: &PartitionView) -> Refusal {
     }
     if state.role == Role::Leader {
         let what = "the leader is fenced: no quorum contact or no valid lease";
-        let action = "try again after the given delay, or at the leader that the observers name";
+        let action = "retry after the delay, or refresh the routes to find the new leader";
         return Refusal::new(Reason::Fenced, what, view.subject(), action)
             .retry_after(LEADERSHIP_DELAY)
             .with_leader(Some(node));
@@ -52,12 +52,12 @@ pub(super) fn not_serving(node: NodeId, view: &PartitionView) -> Refusal {
     match state.leader.filter(|leader| *leader != node) {
         Some(leader) => {
             let (what, action) =
-                (format!("{node} does not lead this partition"), format!("go to {leader}, which leads"));
+                (format!("{node} does not lead this partition"), format!("retry at the leader, {leader}"));
             Refusal::new(Reason::NotLeader, what, view.subject(), action).with_leader(Some(leader))
         }
         None => {
-            let action = "try again after the given delay, or wait for the observers' route";
-            Refusal::new(Reason::NoLeader, "no leader is known at the moment", view.subject(), action)
+            let action = "retry after the delay, or wait for a route update from the observers";
+            Refusal::new(Reason::NoLeader, "the partition has no known leader", view.subject(), action)
                 .retry_after(LEADERSHIP_DELAY)
         }
     }
@@ -68,10 +68,10 @@ pub(crate) fn unreadable(view: &PartitionView, position: &str, error: &StorageEr
     let subject = format!("{} {position}", view.subject());
     let refusal = if matches!(error, StorageError::Corrupt { .. }) {
         tracing::error!(group = %view.assignment.group, position, %error, "refused to serve damaged data");
-        let action = "try again: another replica takes over, and this one is repaired from the others";
+        let action = "retry; another replica takes over, and this one is repaired from the others";
         Refusal::new(Reason::Corrupt, error.to_string(), subject, action)
     } else {
-        let action = "try again after the delay, or at another leader";
+        let action = "retry after the delay; the leader may have changed";
         Refusal::new(Reason::Degraded, format!("the storage cannot be read: {error}"), subject, action)
     };
     refusal.retry_after(STORAGE_DELAY)

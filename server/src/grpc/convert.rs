@@ -33,7 +33,7 @@ pub(super) fn partition(
 ) -> Result<PartitionRef, Refusal> {
     broker.check_cluster(cluster_id)?;
     let v1::Partition { topic, partition, group_id } = partition.ok_or_else(|| {
-        let what = "the request names no partition";
+        let what = "the request has no partition";
         Refusal::new(Reason::InvalidArgument, what, broker.node().to_string(), "set the field `partition`")
     })?;
     Ok(PartitionRef { topic, partition: PartitionNo(partition), group: (group_id != 0).then_some(GroupId(group_id)) })
@@ -51,7 +51,7 @@ pub(super) fn publish_request(broker: &Broker, request: v1::PublishRequest) -> R
         Some(Payload::Batch(batch)) => batch,
         Some(Payload::Records(records)) => build_batch(records, &partition)?,
         None => {
-            let what = "the request carries neither a batch nor records";
+            let what = "the request has neither a batch nor records";
             return Err(invalid(&partition, what, "set `batch` or `records`"));
         }
     };
@@ -61,7 +61,7 @@ pub(super) fn publish_request(broker: &Broker, request: v1::PublishRequest) -> R
 /// Encodes the `records` form, which exists for clients that have only the `.proto` files.
 fn build_batch(records: v1::Records, partition: &PartitionRef) -> Result<Bytes, Refusal> {
     if records.records.is_empty() {
-        return Err(invalid(partition, "there is no record to publish", "send at least one record"));
+        return Err(invalid(partition, "the request has no records", "send at least one record"));
     }
     let priority = match records.priority() {
         v1::Priority::Normal => Priority::Normal,
@@ -96,7 +96,7 @@ fn build_batch(records: v1::Records, partition: &PartitionRef) -> Result<Bytes, 
 
 pub(super) fn producer_id(bytes: &[u8], partition: &PartitionRef) -> Result<ProducerId, Refusal> {
     ProducerId::from_slice(bytes).filter(|id| *id != ProducerId::NONE).ok_or_else(|| {
-        let what = format!("a producer id has 16 bytes, not all zero; the request has {}", bytes.len());
+        let what = format!("a producer ID must be 16 bytes, not all zero; the request has {} bytes", bytes.len());
         invalid(partition, &what, "set `producer_id` to 16 random bytes")
     })
 }
@@ -147,8 +147,8 @@ pub(super) fn offset_spec(at: Option<At>, partition: &PartitionRef) -> Result<Of
         Some(At::LogTimeUs(time)) => Ok(OffsetSpec::AtTime(LogTime(time))),
         Some(At::LastBytes(bytes)) => Ok(OffsetSpec::LastBytes(bytes)),
         None => {
-            let what = "the request does not say which offset it wants";
-            Err(invalid(partition, what, "ask for `earliest`, `latest` or `log_time_us`"))
+            let what = "the request does not specify an offset";
+            Err(invalid(partition, what, "set `earliest`, `latest`, `log_time_us` or `last_bytes`"))
         }
     }
 }

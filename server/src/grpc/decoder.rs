@@ -68,11 +68,11 @@ impl RequestDecoder {
         }
         let mut prefix = self.read(PREFIX_LEN, PREFIX_LEN).await?;
         if prefix.get_u8() != 0 {
-            return Err(Status::unimplemented("gRPC's compression is not taken; compress the batch"));
+            return Err(Status::unimplemented("gRPC compression is not supported; compress the batch instead"));
         }
         match prefix.get_u32() as usize {
             length @ ..=MESSAGE_MAX => Ok(Some(length)),
-            length => Err(Status::out_of_range(format!("a message of {length} bytes; allowed are {MESSAGE_MAX}"))),
+            length => Err(Status::out_of_range(format!("the message has {length} bytes; the limit is {MESSAGE_MAX}"))),
         }
     }
 
@@ -96,8 +96,8 @@ impl RequestDecoder {
         let mut head = self.read(length, TAG_FIELD.1).await?;
         let tagged = decode_key(&mut head).is_ok_and(|key| key == (TAG_FIELD.0, WireType::Varint));
         let tag = decode_varint(&mut head).ok().filter(|_| tagged).unwrap_or_default();
-        let what = "more long requests are arriving than this node has room for";
-        let action = "try again after the delay; if it lasts, send less or raise `queued_request_max_bytes`";
+        let what = "the node has no memory left for receiving large requests";
+        let action = "retry after the delay; if this persists, send less or raise `queued_request_max_bytes`";
         let busy = Refusal::new(Reason::Busy, what, format!("a request of {length} bytes"), action);
         Ok(Decoded::Refused(tag, Box::new(busy.retry_after(MEMORY_TIMEOUT))))
     }
@@ -113,9 +113,9 @@ impl RequestDecoder {
                 let stalled_since = last_progress.filter(|(_, left)| memory_low && left - length < MIN_PROGRESS_BYTES);
                 let (since, _) = *last_progress.insert(stalled_since.unwrap_or((Instant::now(), length)));
                 let timed_out =
-                    |_| Status::unavailable(format!("a message got hardly any further for {STALL_TIMEOUT:?}"));
+                    |_| Status::unavailable(format!("the upload of a message stalled for {STALL_TIMEOUT:?}"));
                 if !tokio::time::timeout_at(since + STALL_TIMEOUT, self.fill_buffer()).await.map_err(timed_out)?? {
-                    return Err(Status::invalid_argument("the request ends within a message"));
+                    return Err(Status::invalid_argument("the request ends in the middle of a message"));
                 }
             }
             let piece = self.buffered.split_to(length.min(self.buffered.len()));
@@ -170,17 +170,17 @@ mod tests {
         encode_message(&PublishRequest { tag, payload, ..PublishRequest::default() }).remove(0)
     }
 
-    /// Its tag: `Err` if it was refused.
+    /// Reads the next publish and returns its tag, as `Err` if it was refused.
     async fn fate(messages: &mut RequestDecoder) -> Result<Result<u64, u64>, Code> {
-        let length = messages.next_length().await.map_err(|status| status.code())?.expect("one more");
+        let length = messages.next_length().await.map_err(|status| status.code())?.expect("another message follows");
         Ok(match messages.read_message(length).await.map_err(|status| status.code())? {
-            Decoded::Message(bytes, _) => Ok(PublishRequest::decode(bytes).expect("as it was sent").tag),
+            Decoded::Message(bytes, _) => Ok(PublishRequest::decode(bytes).expect("the message is unchanged").tag),
             Decoded::Refused(tag, _) => Err(tag),
         })
     }
 
     #[tokio::test]
-    async fn messages_are_the_same_wherever_frames_end() {
+    async fn messages_decode_the_same_at_any_frame_boundary() {
         let all = [publish(1, 0), publish(2, 40), publish(3, SMALL_MESSAGE_MAX), publish(4, 3)].concat();
         for frame in [1, 4, 5, 7, 4_096, all.len()] {
             let (client, mut messages) = call(&connection(), &ByteSemaphore::new(1 << 20));
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_room_the_socket_pauses_and_a_long_message_is_refused_by_its_tag_but_no_short_one() {
+    async fn without_memory_the_socket_pauses_and_only_large_messages_are_refused() {
         let (connection, memory) = (connection(), ByteSemaphore::new(2 << 20));
         let (client, mut messages) = call(&connection, &memory);
         let reads = || connection.socket.poll_readable(&Context::from_waker(Waker::noop())).is_ready();
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn half_a_message_keeps_its_room_for_seconds_only_and_one_connection_never_has_all() {
+    async fn partial_messages_time_out_and_one_connection_cannot_take_all_memory() {
         let (greedy, memory) = (connection(), ByteSemaphore::new(8 << 20));
         let halves = (0..20).map(|tag| {
             let (client, mut messages) = call(&greedy, &memory);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_message_may_trickle_in_only_while_others_have_room() {
+    async fn a_slow_upload_is_tolerated_only_while_memory_is_plentiful() {
         for (memory, expected) in [(8 << 20, Ok(Ok(1))), (1 << 20, Err(Code::Unavailable))] {
             let (client, mut messages) = call(&connection(), &ByteSemaphore::new(memory));
             tokio::spawn(async move {
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_message_ends_the_call_and_says_why() {
+    async fn malformed_framing_ends_the_call_with_a_specific_status() {
         let cases: [(&[u8], Code); 4] = [
             (&[0, 0xff, 0, 0, 0], Code::OutOfRange),
             (&[1, 0, 0, 0, 0], Code::Unimplemented),

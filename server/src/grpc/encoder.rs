@@ -143,7 +143,7 @@ fn begin_field(field: u32, length: usize, head: &mut BytesMut) {
 fn prefix(length: usize) -> BytesMut {
     let mut head = BytesMut::with_capacity(PREFIX_LEN + 64);
     head.put_u8(0);
-    head.put_u32(u32::try_from(length).expect("answers are far below 4 GiB"));
+    head.put_u32(u32::try_from(length).expect("responses are far below 4 GiB"));
     head
 }
 
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
     use crate::limits::ResponseBudget;
 
-    /// What a client puts together from the pieces.
+    /// Decodes the chunks as a client would.
     fn received<M: Message + Default>(pieces: &Chunks) -> M {
         let bytes = pieces.concat();
         assert_eq!(
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pieces_are_the_message_that_a_client_knows_and_take_their_room_until_the_last_is_written() {
+    fn chunks_decode_to_the_message_and_hold_memory_until_written() {
         let batches = |buffers: Vec<Vec<u8>>| {
             let joined = Payload::Batches(buffers.concat().into());
             (FetchPayload::Batches(buffers.into_iter().map(Bytes::from).collect()), joined)

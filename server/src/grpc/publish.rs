@@ -79,6 +79,6 @@ async fn serve(
 
 fn stalled() -> Status {
     Status::resource_exhausted(
-        "the responses on this stream were not read; open another stream and read while you publish",
+        "the client did not read this stream's responses; open a new stream and read while publishing",
     )
 }

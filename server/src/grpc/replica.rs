@@ -70,7 +70,7 @@ impl ReplicaService {
         let wait = Duration::from_millis(request.max_wait_ms.into()).min(MAX_WAIT);
         // A replica that is behind reports how far it has come.
         let _ = tokio::time::timeout(wait, wait_until_applied(&view, Offset(request.to_offset))).await;
-        let permit = Arc::clone(&self.exclusive).acquire_owned().await.expect("it is never closed");
+        let permit = Arc::clone(&self.exclusive).acquire_owned().await.expect("the semaphore is never closed");
         let position = || format!("from offset {}", request.from_offset);
         let (stored, damage) = match self.storage.flush(view.storage_id).await {
             Ok(stored) => (Some(stored), None),
@@ -121,8 +121,8 @@ impl ReplicaService {
             }
         };
         std::thread::Builder::new().name("verify".to_owned()).spawn(run).map_err(|error| {
-            let what = format!("no thread can be started: {error}");
-            Refusal::new(Reason::Degraded, what, view.subject(), "try again later")
+            let what = format!("cannot start the verification thread: {error}");
+            Refusal::new(Reason::Degraded, what, view.subject(), "retry later")
         })?;
         tokio::spawn(async move {
             let Ok((mut reporter, faults)) = ended.await else { return };
@@ -135,7 +135,7 @@ impl ReplicaService {
             }
             for Fault { from, to, what, .. } in faults {
                 let group = view.assignment.group;
-                tracing::error!(%group, %from, %to, what, "verify: the disk does not have what was stored");
+                tracing::error!(%group, %from, %to, what, "verify: stored data is damaged or missing");
                 reporter.next.faults.push(v1::ReplicaFault {
                     from_offset: from.get(),
                     to_offset: to.get(),
@@ -188,14 +188,14 @@ fn verify_range(request: &v1::VerifyRequest, stored: Option<&FlushedFiles>) -> V
 fn replaced(view: &PartitionView) -> Refusal {
     Refusal::new(
         Reason::Busy,
-        "a snapshot took the place of the files while they were read",
+        "a snapshot replaced the files during the verification",
         view.subject(),
-        "try again after the delay",
+        "retry after the delay",
     )
     .retry_after(Duration::from_secs(1))
 }
 
-/// Until the replica has applied everything before `to`.
+/// Waits until the replica has applied every record before `to`.
 async fn wait_until_applied(view: &PartitionView, to: Offset) {
     loop {
         let changed = view.changed.notified();

@@ -108,5 +108,5 @@ fn small_messages<M: Message + Default + 'static>(body: Body) -> Streaming<M> {
 }
 
 fn no_message() -> Status {
-    Status::invalid_argument("the request holds no message")
+    Status::invalid_argument("the request has no message")
 }

@@ -81,7 +81,7 @@ async fn plain_records_are_encoded_on_publish_and_decoded_on_fetch() {
 }
 
 #[tokio::test]
-async fn a_stream_answers_each_request_with_its_tag_and_says_when_the_node_goes_away() {
+async fn a_publish_stream_answers_by_tag_and_announces_shutdown() {
     let node = node();
     let mut client = connect(&node).await;
     let (requests, stream) = tokio::sync::mpsc::channel(10);
@@ -108,7 +108,7 @@ async fn a_stream_answers_each_request_with_its_tag_and_says_when_the_node_goes_
 }
 
 #[tokio::test]
-async fn publishes_of_all_connections_wait_for_the_core_together() {
+async fn all_connections_share_the_budget_of_queued_publishes() {
     let node = node();
     let _others = node.fill_publish_queue();
     let mut answers = Vec::new();
@@ -162,7 +162,7 @@ async fn a_subscription_pushes_as_far_as_the_credits_go() {
 }
 
 #[tokio::test]
-async fn a_subscriber_that_ends_its_requests_still_gets_what_it_asked_for() {
+async fn a_half_closed_subscription_still_uses_its_remaining_credit() {
     use v1::subscribe_request::Kind;
     let node = node();
     node.apply(0, &[b"a"]);

@@ -27,7 +27,7 @@ impl BytePermit {
 }
 
 impl ByteSemaphore {
-    /// About `limit` bytes.
+    /// Creates a budget of `limit` bytes, rounded down to whole KiB.
     #[must_use]
     pub fn new(limit: u64) -> Self {
         let units = u32::try_from(limit / UNIT).unwrap_or(u32::MAX).clamp(1, 1 << 28);
@@ -42,7 +42,7 @@ impl ByteSemaphore {
     /// Waits for `bytes`. Cancellation-safe, but the queue position is lost.
     pub async fn acquire(&self, bytes: u64) -> BytePermit {
         let permit = Arc::clone(&self.semaphore).acquire_many_owned(self.units(bytes)).await;
-        BytePermit(permit.expect("nobody closes it"))
+        BytePermit(permit.expect("the semaphore is never closed"))
     }
 
     /// Takes `bytes` if they are available and no other task is waiting.
@@ -71,12 +71,12 @@ mod tests {
     #[tokio::test]
     async fn a_large_publish_is_not_overtaken_by_small_ones() {
         let semaphore = ByteSemaphore::new(10 * UNIT);
-        let held: Vec<BytePermit> = (0..10).map(|_| semaphore.try_acquire(1).expect("room")).collect();
+        let held: Vec<BytePermit> = (0..10).map(|_| semaphore.try_acquire(1).expect("within the budget")).collect();
         let mut large = std::pin::pin!(semaphore.acquire(99 * UNIT));
         assert!(futures::poll!(large.as_mut()).is_pending());
         let mut held = held.into_iter();
         drop(held.next());
-        assert!(semaphore.try_acquire(1).is_none(), "somebody waits");
+        assert!(semaphore.try_acquire(1).is_none(), "the large request is first in the queue");
         drop(held);
         let all = large.await;
         assert_eq!(semaphore.available(), 0);

@@ -59,7 +59,7 @@ pub struct PublishWindow {
 const WAKEUP_STEPS: u64 = 16;
 
 impl PublishWindow {
-    /// About `limit` bytes.
+    /// Creates a window of about `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Arc<Self> {
         Arc::new(Self { limit, used: AtomicU64::new(0), freed: Notify::new() })
@@ -128,7 +128,7 @@ impl Drop for WindowPermit {
 mod tests {
     use super::*;
 
-    /// How much a stream gets by requests of 10 bytes.
+    /// Reserves 10 bytes at a time for one stream until it is refused, and returns the total.
     fn fill(window: &PublishWindow) -> u64 {
         let mut stream_bytes = 0;
         while window.try_reserve(stream_bytes, 10) {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_that_take_no_answers_leave_some_to_the_others() {
+    fn stalled_streams_leave_part_of_the_window_to_the_others() {
         let window = PublishWindow::new(10_000);
         let first = fill(&window);
         assert!((7_500..=8_000).contains(&first), "{first}");
@@ -149,12 +149,12 @@ mod tests {
     }
 
     #[test]
-    fn calls_share_what_is_there_and_one_always_fits() {
+    fn unary_calls_share_the_window_and_a_single_call_always_fits() {
         let window = PublishWindow::new(100);
-        let large = window.try_acquire(500).expect("nothing else is on its way");
+        let large = window.try_acquire(500).expect("nothing else is in flight");
         assert!(window.try_acquire(1).is_none());
         drop(large);
         let _held = (window.try_acquire(60).expect("fits"), window.try_acquire(40).expect("fits"));
-        assert!(window.try_acquire(1).is_none() && window.try_reserve(0, 1), "a stream that has nothing gets on");
+        assert!(window.try_acquire(1).is_none() && window.try_reserve(0, 1), "a stream's only request always fits");
     }
 }

@@ -52,7 +52,7 @@ impl OversizePermit {
 }
 
 impl OversizeBudget {
-    /// About `limit` bytes.
+    /// Creates a budget of about `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Self {
         Self {
@@ -128,7 +128,7 @@ impl OversizeBudget {
         }
         let responses = held.len() - all.len();
         if responses > 0 {
-            tracing::warn!(responses, "closed the connections of consumers that read nothing: others need their room");
+            tracing::warn!(responses, "closed the connections of stalled consumers to free response memory");
         }
     }
 }
@@ -140,15 +140,15 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_takes_nothing_is_closed_once_another_needs_its_room_and_who_is_slow_is_not() {
+    async fn memory_pressure_closes_a_stalled_connection_but_not_a_slow_one() {
         let oversize = OversizeBudget::new(2 << 20);
         let sockets: [Arc<SocketControl>; 2] = Default::default();
         let [stuck, slow] =
-            sockets.each_ref().map(|socket| oversize.track(oversize.try_acquire(1 << 20, None).expect("room"), socket));
+            sockets.each_ref().map(|socket| oversize.track(oversize.try_acquire(1 << 20, None).expect("free"), socket));
         let [stuck_closed, slow_closed] = sockets.each_ref().map(|socket| socket.closed());
         let mut stuck_closed = std::pin::pin!(stuck_closed);
         tokio::time::sleep(STALL_TIMEOUT * 60).await;
-        assert!((&mut stuck_closed).now_or_never().is_none(), "it is in nobody's way");
+        assert!((&mut stuck_closed).now_or_never().is_none(), "no fetch needs its memory yet");
         slow.progress();
         assert!(oversize.try_acquire(1, None).is_none());
         let other = SocketControl::default();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answers_that_are_still_read_leave_room_for_the_tail_and_keep_only_what_they_need() {
+    async fn catch_up_reservations_leave_memory_for_tail_reads_and_shrink_to_fit() {
         let (oversize, socket) = (OversizeBudget::new(4 << 20), SocketControl::default());
         let first = oversize.reserve_for_catch_up(1 << 20, &socket).await;
         let mut second = std::pin::pin!(oversize.reserve_for_catch_up(1 << 20, &socket));
@@ -171,14 +171,14 @@ mod tests {
         assert_eq!(oversize.memory.available(), 7 << 19);
         assert!(
             oversize.try_acquire(4 << 20, Some(second.await)).is_none(),
-            "too little was reserved: nothing is overdrawn"
+            "a short reservation cannot overdraw the budget"
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answers_that_share_a_slow_socket_are_not_stuck_but_none_hides_behind_the_others_for_long() {
+    async fn responses_on_a_shared_socket_get_a_longer_but_bounded_timeout() {
         let (oversize, socket) = (OversizeBudget::new(4 << 20), Arc::<SocketControl>::default());
-        let held = [(); 4].map(|()| oversize.track(oversize.try_acquire(1 << 20, None).expect("room"), &socket));
+        let held = [(); 4].map(|()| oversize.track(oversize.try_acquire(1 << 20, None).expect("free"), &socket));
         let mut closed = std::pin::pin!(socket.closed());
         for (moving, stuck) in [(&held[..], false), (&held[1..], true)] {
             for answer in moving.iter().cycle().take(12) {
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_wants_many_answers_is_before_another_with_one_of_them() {
+    async fn a_connection_has_one_queue_position_however_many_fetches_wait() {
         let (oversize, greedy, other) =
             (OversizeBudget::new(1 << 20), SocketControl::default(), SocketControl::default());
         let all = oversize.try_acquire(1 << 20, None);

@@ -173,7 +173,7 @@ mod tests {
     const START: BootTime = BootTime(5_000_000_000);
 
     #[test]
-    fn a_principal_gets_its_rate_and_is_told_when_to_come_back() {
+    fn a_principal_gets_its_rate_and_a_retry_delay() {
         let accounts = QuotaAccounts::new(Quota { bytes_per_second: 1_000_000, max_bytes: 0 });
         let (mut now, mut sent) = (START, 0);
         let account = accounts.account("a", now);
@@ -185,12 +185,12 @@ mod tests {
             }
         }
         assert!((10_000_000..=10_300_000).contains(&sent), "{sent}");
-        assert!(accounts.account("b", now).acquire(10_000, now).is_ok(), "another one has its own");
-        assert!(Arc::ptr_eq(&accounts.account("a", now), &account), "its connections share the account");
+        assert!(accounts.account("b", now).acquire(10_000, now).is_ok(), "each principal has its own account");
+        assert!(Arc::ptr_eq(&accounts.account("a", now), &account), "a principal's connections share one account");
     }
 
     #[test]
-    fn what_is_refused_for_good_costs_nothing_of_the_rate() {
+    fn a_definite_refusal_is_refunded() {
         let accounts = QuotaAccounts::new(Quota { bytes_per_second: 1_000, max_bytes: 0 });
         let account = accounts.account("a", START);
         for _ in 0..100 {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_on_its_way_is_bounded_and_one_request_always_fits() {
+    fn bytes_in_flight_are_bounded_and_a_single_request_always_fits() {
         let accounts = QuotaAccounts::new(Quota { bytes_per_second: 0, max_bytes: 100 });
         let account = accounts.account("a", START);
         let large = account.acquire(500, START).expect("the first fits");
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn accounts_at_rest_are_forgotten_and_no_others() {
+    fn only_idle_accounts_are_dropped() {
         let accounts = QuotaAccounts::new(Quota { bytes_per_second: 1, max_bytes: 0 });
         accounts.account("owes", START).charge(100, START);
         let used = accounts.account("used", START);

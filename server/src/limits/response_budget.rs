@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_that_stopped_reading_leave_room() {
+    fn stalled_clients_leave_memory_for_the_others() {
         let budget = ResponseBudget::new(64 << 20);
         let stuck: Vec<ResponseReservation> = (0..200).map(|_| budget.reserve(4 << 20)).collect();
         assert!(budget.used() <= (64 << 20) + 200 * MIN_RESERVATION, "{}", budget.used());
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn one_client_takes_no_more_than_its_part() {
+    fn a_connection_stays_within_its_own_budget() {
         let budget = ResponseBudget::new(64 << 20);
         let (greedy, modest) = (budget.child(8 << 20), budget.child(8 << 20));
         let stuck: Vec<ResponseReservation> = (0..50).map(|_| greedy.reserve(4 << 20)).collect();

@@ -17,7 +17,7 @@ pub struct SocketControl {
     closed: Notify,
     /// Held by the connection's one response that waits for oversize memory.
     pub(super) oversize_lock: tokio::sync::Mutex<()>,
-    /// The same, among responses from the segments.
+    /// Held by the connection's one catch-up read that waits for oversize memory.
     pub(super) catch_up_oversize_lock: tokio::sync::Mutex<()>,
 }
 

@@ -81,7 +81,7 @@ pub(super) fn boot(config: &ServerConfig, client_connections: ConnectionUsage) -
     let sender = post.clone();
     key_work.start(storage.clone(), move |notice| sender.push(ShellEvent::Keys(notice))).map_err(no_thread)?;
     if ballast_released {
-        tracing::warn!("the disk was full at the start: the ballast is released");
+        tracing::warn!("the disk was full at startup; released the ballast");
     }
     let sender = post.clone();
     let on_measurement = move |disks| sender.push(ShellEvent::Core(NodeEvent::DiskSpaceMeasured(disks)));

@@ -21,7 +21,7 @@ const PREAMBLE_LEN: usize = FILE_HEADER_LEN + 8 + 4;
 pub fn load(dir: &Path) -> Bytes {
     match fs::read(dir.join(FILE)) {
         Ok(bytes) => parse(&bytes).unwrap_or_else(|| {
-            tracing::warn!("the directory that this node kept cannot be read; the observers will show it again");
+            tracing::warn!("cannot read the directory backup; the observers will send the directory again");
             Bytes::new()
         }),
         Err(_) => Bytes::new(),
@@ -46,7 +46,7 @@ impl DirectoryBackup {
                 // Skip versions that are already superseded.
                 let newest = work.try_iter().last().unwrap_or(first);
                 if let Err(error) = save(&dir, &newest) {
-                    tracing::warn!(%error, "the observers' directory could not be kept");
+                    tracing::warn!(%error, "cannot write the directory backup");
                 }
             }
         };
@@ -86,14 +86,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_kept_is_found_again_and_damage_is_none() {
+    fn a_saved_backup_loads_and_a_damaged_one_is_ignored() {
         let dir = tempfile::tempdir().expect("a directory");
         assert!(load(dir.path()).is_empty());
         save(dir.path(), b"older").expect("saves");
         save(dir.path(), b"the directory").expect("saves");
         assert_eq!(load(dir.path()).as_ref(), b"the directory");
         let path = dir.path().join(FILE);
-        let intact = fs::read(&path).expect("there");
+        let intact = fs::read(&path).expect("the backup exists");
         for at in 0..intact.len() {
             let mut bytes = intact.clone();
             bytes[at] ^= 0x10;

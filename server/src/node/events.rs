@@ -79,7 +79,7 @@ impl WalListener for WalEvents {
     fn hung(&self, since: std::time::Duration) {
         // The leaders stepped down after one second (protocol B4). Logging may hang with the disk, so do it on another
         // thread.
-        let line = move || tracing::error!(?since, "a flush of the write-ahead log hangs: leaving with status 75");
+        let line = move || tracing::error!(?since, "a write-ahead log flush is hung; exiting with status 75");
         let _ = std::thread::Builder::new().name("last-line".to_owned()).spawn(line).map(|line| {
             std::thread::sleep(FINAL_LOG_TIMEOUT);
             line.is_finished()

@@ -29,7 +29,7 @@ impl Services {
             server().add_service(peer_server(&self.transport, self.peer_sink, Arc::new(self.snapshot_receiver)));
         tokio::spawn(async move {
             if let Err(error) = router.serve_with_incoming(peers).await {
-                tracing::error!(%error, "the peer listener ended");
+                tracing::error!(%error, "the peer listener failed");
             }
         });
     }

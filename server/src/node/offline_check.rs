@@ -1,7 +1,7 @@
 //! Checks the data directory of a stopped node, as its next start would read it. Changes nothing.
 //!
 //! ```text
-//!   lock, identity ─► log: every checksum, then what it holds ─► per replica: checkpoint ─► segments, indexes, key files, digest chain
+//!   lock, identity ─► WAL checksums ─► WAL entries ─► per replica: checkpoint ─► segments, indexes, key runs, digests
 //! ```
 //! If the WAL is unreadable, the flushed lengths of the partitions' files are unknown. They are reported as unchecked.
 
@@ -23,7 +23,7 @@ use super::recovery::{files_ahead_of_wal, orphaned_files, FLUSH_COUNT_FILE, PART
 use crate::error::ServerError;
 use crate::storage::{self, Checkpoint, Fault, Finding, FlushedFiles, VerifyRange, CHECKPOINT_KEY};
 
-/// What was found in a data directory.
+/// The result of checking a data directory.
 #[derive(Clone, Debug)]
 pub struct CheckedDir {
     /// The node that owns it.
@@ -38,14 +38,14 @@ pub struct CheckedDir {
     pub unchecked: Vec<GroupId>,
 }
 
-/// One replica.
+/// The result of checking one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedPartition {
     /// `[namespace/]name`.
     pub topic: String,
     /// Number of the partition.
     pub partition: u32,
-    /// Its group.
+    /// The partition's Raft group.
     pub group: GroupId,
     /// The replica.
     pub replica: ReplicaId,
@@ -55,7 +55,8 @@ pub struct CheckedPartition {
     pub end: Offset,
     /// Later records, which were checked in the WAL. Includes those that may turn out to be duplicates.
     pub wal_records: u64,
-    /// The digest chain at `end`, computed from the files, in hexadecimal; `None`: no records, or damage before it.
+    /// The digest at `end`, computed from the files, in hexadecimal. `None` if there are no records or they are
+    /// damaged.
     pub digest: Option<String>,
     /// Damaged or missing ranges.
     pub faults: Vec<Fault>,
@@ -79,13 +80,13 @@ pub fn check(dir: &Path, wal: &Path, progress: &mut dyn FnMut(u64, u64)) -> Resu
     let offline = OfflineDataDir::open(dir).map_err(|error| fault(error.to_string()))?;
     let identity = offline.identity().clone();
     if identity.kind != NodeKind::Server {
-        return Err(fault("it is an observer's; only those of data nodes can be checked".to_owned()));
+        return Err(fault("it belongs to an observer; only a data node's directory can be checked".to_owned()));
     }
     let partitions = dir.join(PARTITIONS_DIR);
     let (faults, remarks) = (Vec::new(), Vec::new());
     let mut found = CheckedDir { identity, faults, remarks, partitions: Vec::new(), unchecked: Vec::new() };
     if let Ok(why) = std::fs::read_to_string(dir.join(SUSPECT_FILE)) {
-        found.remarks.push(format!("its log is suspect: {}", why.trim()));
+        found.remarks.push(format!("the write-ahead log is suspect: {}", why.trim()));
     }
     let mut read = 0;
     check_log(wal, &mut found, &mut |bytes| {
@@ -102,11 +103,11 @@ pub fn check(dir: &Path, wal: &Path, progress: &mut dyn FnMut(u64, u64)) -> Resu
     };
     if let Some(cut) = &recovered.tail_truncation {
         let (file, kept, dropped) = (cut.file.display(), cut.valid_bytes, cut.dropped_bytes);
-        let what = format!("{file} ends after byte {kept}: the {dropped} bytes behind it are no whole write");
+        let what = format!("{file} ends after byte {kept}: the {dropped} bytes that follow are an incomplete write");
         if cut.lost_flushed {
-            found.faults.push(format!("{what}, and flushed ones are among them"));
+            found.faults.push(format!("{what}, and include flushed data"));
         } else {
-            found.remarks.push(format!("{what}; the next start cuts them off"));
+            found.remarks.push(format!("{what}; the next start truncates them"));
         }
     }
     if recovered.flushes_missing > 0 {
@@ -130,7 +131,7 @@ pub fn check(dir: &Path, wal: &Path, progress: &mut dyn FnMut(u64, u64)) -> Resu
     Ok(found)
 }
 
-/// Every checksum in the log's files.
+/// Verifies every checksum in the WAL's files.
 fn check_log(wal: &Path, found: &mut CheckedDir, on_read: &mut dyn FnMut(u64)) -> Result<(), ServerError> {
     let io = |error| ServerError::io("cannot read the write-ahead log", error);
     let files = log_files(wal).map_err(io)?;
@@ -148,7 +149,7 @@ fn count_unapplied_records(log: &RecoveredLog) -> Result<u64, String> {
         unapplied.filter(|entry| entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty());
     let mut count = 0;
     for entry in publishes {
-        let damaged = |what: &dyn Display| format!("entry {} of its log is damaged: {what}", entry.index);
+        let damaged = |what: &dyn Display| format!("log entry {} is damaged: {what}", entry.index);
         for batch in EntryView::parse(entry.data.clone()).map_err(|error| damaged(&error))?.batches() {
             let batch = BatchView::parse(batch.batch).map_err(|error| damaged(&error))?;
             count += u64::from(batch.header().count);
@@ -157,7 +158,7 @@ fn count_unapplied_records(log: &RecoveredLog) -> Result<u64, String> {
     Ok(count)
 }
 
-/// A replica as its log knows it.
+/// A replica as the WAL describes it.
 struct Replica {
     checked: CheckedPartition,
     stored: Option<FlushedFiles>,
@@ -170,11 +171,11 @@ impl Replica {
         let assignment = match assignment {
             Some(Ok(assignment)) => assignment,
             Some(Err(error)) => {
-                found.faults.push(format!("the log of {key} does not say what it is: {error}"));
+                found.faults.push(format!("the assignment in the log of {key} is unreadable: {error}"));
                 return None;
             }
             None => {
-                found.remarks.push(format!("the log holds {key} without an assignment; it is left alone"));
+                found.remarks.push(format!("the log holds {key} without an assignment; it is ignored"));
                 return None;
             }
         };
@@ -215,7 +216,7 @@ impl Replica {
                 add_fault(error.to_string());
                 None
             }
-            // Nothing was flushed yet: everything stands in the log.
+            // There is no checkpoint yet, so all records are in the WAL.
             None => None,
         };
         (checked.first, checked.end, checked.wal_records) = (first, end, wal_records);

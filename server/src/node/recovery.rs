@@ -78,13 +78,13 @@ pub(super) fn open_wal(
 /// logs turn out to be worse. Returns why the new WAL is suspect.
 fn quarantine_wal(dir: &Path, reason: &str, incarnation: Incarnation) -> Result<String, ServerError> {
     let aside = wal::set_aside(dir, &format!("set-aside-{}", incarnation.get()))
-        .map_err(|e| ServerError::io("cannot set the damaged log aside", e))?;
+        .map_err(|e| ServerError::io("cannot move the damaged write-ahead log aside", e))?;
     tracing::error!(
         reason, kept = %aside.display(),
-        "the write-ahead log is damaged and set aside: this node's replicas catch up from the others. Look at the disk \
-         (`dmesg`, `smartctl -a`); delete what is kept once `quorate why` has no complaint"
+        "the write-ahead log is damaged and set aside: this node's replicas will catch up from their peers. Check \
+         the disk (`dmesg`, `smartctl -a`), and delete the old log once `quorate why` reports no problem"
     );
-    Ok(format!("it was damaged and is kept in {}", aside.display()))
+    Ok(format!("it was damaged and moved to {}", aside.display()))
 }
 
 /// The exit status of the previous node process, if the supervisor knows it.
@@ -103,7 +103,7 @@ fn mark_if_suspect(
     let marker = dir.join(SUSPECT_FILE);
     let after_disk_error = last_exit() == Some(EXIT_DISK);
     let why = if after_disk_error {
-        "the last process met a disk error".to_owned()
+        "the previous process exited after a disk error".to_owned()
     } else if let Some(cut) =
         recovered.tail_truncation.as_ref().filter(|cut| cut.lost_flushed || since != SinceLogCheck::SameBoot)
     {
@@ -120,7 +120,7 @@ fn mark_if_suspect(
     };
     tracing::error!(
         why,
-        "the write-ahead log lost flushed entries: this node's replicas only veto until they caught up with a leader"
+        "the write-ahead log lost flushed entries: this node's replicas do not vote until they have caught up"
     );
     let written = std::fs::write(&marker, &why)
         .and_then(|()| std::fs::File::open(&marker)?.sync_all())
@@ -147,7 +147,7 @@ pub(super) fn files_ahead_of_wal(
     orphaned: &BTreeSet<GroupId>,
 ) -> Result<Option<String>, StorageError> {
     if let Some(group) = orphaned.first() {
-        return Ok(Some(format!("the files of {group} are there, its log is gone")));
+        return Ok(Some(format!("the files of {group} exist, but its log is missing")));
     }
     for (group, log) in &recovered.groups {
         let stored = log.kv.get(CHECKPOINT_KEY).map(|stored| Checkpoint::from_bytes(stored.clone(), partitions));
@@ -157,14 +157,12 @@ pub(super) fn files_ahead_of_wal(
             stored => stored.and_then(Result::ok),
         };
         let Some(newest) = storage::newest_index(partitions, *group, checkpoint.as_ref())? else {
-            return Ok(Some(format!(
-                "how far the files of {group} reach cannot be read, and they may reach beyond its log"
-            )));
+            return Ok(Some(format!("the files of {group} are partly unreadable, and may be ahead of its log")));
         };
         let last = log.entries.last().map_or(LogIndex::ZERO, |entry| LogIndex(entry.index));
         let last = last.max(checkpoint.map_or(LogIndex::ZERO, |checkpoint| checkpoint.log_index()));
         if newest > last {
-            return Ok(Some(format!("the files of {group} reach to {newest}, its log to {last}")));
+            return Ok(Some(format!("the files of {group} end at {newest}, but its log ends at {last}")));
         }
     }
     Ok(None)
@@ -189,7 +187,7 @@ pub(super) fn open_replicas(
     let mut newest: BTreeMap<GroupId, StoredReplica> = BTreeMap::new();
     for (storage_id, mut log) in recovered.groups {
         let Some(assignment) = log.kv.remove(ASSIGNMENT) else {
-            tracing::warn!(group = %storage_id, "the log holds a group without assignment; left alone");
+            tracing::warn!(group = %storage_id, "ignoring a group that has a log but no assignment");
             continue;
         };
         let assignment =

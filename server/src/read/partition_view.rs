@@ -18,7 +18,7 @@ const PARTITION_TAIL_BYTES: u64 = 16 << 20;
 /// One hosted partition as readers see it.
 #[derive(Debug)]
 pub struct PartitionView {
-    /// Its identity.
+    /// The replica's assignment, which names its topic, partition and group.
     pub assignment: Assignment,
     /// The storage ID of its files.
     pub storage_id: GroupId,
@@ -106,19 +106,19 @@ impl State {
     }
 }
 
-/// What the tail cache has at an offset.
+/// The result of a tail cache lookup.
 #[derive(Debug)]
 pub enum TailRead {
-    /// Stored batches, one after the other, and the offset after them.
+    /// Consecutive stored batches, and the offset after them.
     Hit(Bytes, Offset),
-    /// Nothing is there yet: the offset is the high watermark, or nearly.
+    /// The offset is at the high watermark, or too few bytes follow it.
     Empty,
-    /// Older than what is cached: read the segments.
+    /// The offset is older than the cache. Read the segments instead.
     Miss,
 }
 
 impl PartitionView {
-    /// A partition that does not serve yet.
+    /// Creates the view of a partition that is not serving yet. `key` is its storage ID.
     #[must_use]
     pub fn new(assignment: Assignment, key: GroupId, budget: Arc<TailCacheBudget>) -> Self {
         let state = Arc::default();
@@ -134,7 +134,7 @@ impl PartitionView {
         }
     }
 
-    /// `topic/partition (group)`, for error texts.
+    /// `topic/partition (group)`, for error messages.
     #[must_use]
     pub fn subject(&self) -> String {
         format!("{}/{} ({})", self.assignment.topic, self.assignment.partition.get(), self.assignment.group)
@@ -164,7 +164,7 @@ impl PartitionView {
         self.state().view
     }
 
-    /// A new view, after the `append` that it covers.
+    /// Publishes a new view. Call it after appending the entries that the view covers.
     pub fn set_view(&self, view: View) {
         let mut state = self.state();
         if view.role != Role::Leader {
@@ -273,7 +273,7 @@ impl PartitionViews {
         topic.insert(view.assignment.partition.get(), Arc::clone(view));
     }
 
-    /// Takes a partition out, unless another replica of it took its place.
+    /// Removes a partition, unless another replica has replaced this one.
     pub fn remove(&self, view: &Arc<PartitionView>) {
         let mut names = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
         let Some(topic) = names.get_mut(&view.assignment.topic) else { return };
@@ -283,10 +283,10 @@ impl PartitionViews {
         }
     }
 
-    /// Looks a partition up by its full topic name. `Err(true)`: the topic is known, the partition is not.
+    /// Looks up a partition by its full topic name and its number.
     ///
     /// # Errors
-    /// Whether at least the topic is known here.
+    /// `Err(true)` if only the partition is unknown, `Err(false)` if the topic is.
     pub fn find(&self, topic: &str, partition: u32) -> Result<Arc<PartitionView>, bool> {
         let names = self.by_name.read().unwrap_or_else(PoisonError::into_inner);
         let topic = names.get(topic).ok_or(false)?;
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_yields_whole_batches_up_to_the_view() {
+    fn a_read_returns_whole_batches_up_to_the_high_watermark() {
         let view = view_of(1 << 20);
         view.set_view(leading(0));
         view.append(&[entry(0, 3, 10), entry(3, 5, 10), entry(5, 6, 10)]);
@@ -352,12 +352,15 @@ mod tests {
         let (_, TailRead::Hit(bytes, next)) = view.read(Offset(4), 1, 0) else { panic!("cached") };
         assert_eq!((bytes.len(), next), (11, Offset(5)), "at least one batch");
         assert!(matches!(view.read(Offset(5), 1000, 0).1, TailRead::Empty));
-        assert!(matches!(view.read(Offset(1), 1000, 23).1, TailRead::Empty), "it has 22 bytes, and more may come");
-        assert!(matches!(view.read(Offset(1), 11, 12).1, TailRead::Hit(..)), "there is more: waiting adds nothing");
+        assert!(matches!(view.read(Offset(1), 1000, 23).1, TailRead::Empty), "only 22 bytes are available");
+        assert!(
+            matches!(view.read(Offset(1), 11, 12).1, TailRead::Hit(..)),
+            "the read is limited by `max`, not by the log"
+        );
     }
 
     #[test]
-    fn the_cache_stays_within_its_budget_and_what_left_it_is_a_miss() {
+    fn the_cache_stays_within_its_budget_and_evicted_offsets_miss() {
         let view = view_of(25);
         view.set_view(leading(0));
         view.append(&[entry(0, 1, 10), entry(1, 2, 10), entry(2, 3, 10)]);
@@ -368,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_at_rest_gives_way_to_a_busy_one() {
+    fn an_idle_partition_is_evicted_before_a_busy_one() {
         let budget = TailCacheBudget::new(100);
         let (resting, busy) = (view_in(&budget), view_in(&budget));
         for view in [&resting, &busy] {
@@ -380,12 +383,12 @@ mod tests {
             view.set_view(leading(8));
         }
         assert!(budget.used() <= 100);
-        assert!(matches!(busy.read(Offset(0), 10, 0).1, TailRead::Hit(..)), "all that is new");
+        assert!(matches!(busy.read(Offset(0), 10, 0).1, TailRead::Hit(..)), "the newest batches stay cached");
         assert!(matches!(resting.read(Offset(0), 10, 0).1, TailRead::Miss));
     }
 
     #[test]
-    fn a_follower_caches_nothing_and_a_deposed_leader_forgets() {
+    fn a_follower_caches_nothing_and_a_deposed_leader_clears_its_cache() {
         let view = view_of(1 << 20);
         view.append(&[entry(0, 1, 10)]);
         assert_eq!(view.budget.used(), 0);
@@ -397,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_of_another_term_or_after_the_fence_is_not_served() {
+    fn a_read_is_refused_in_another_term_or_after_fencing() {
         let view = view_of(1 << 20);
         view.set_view(leading(1));
         view.set_serve_until(BootTime(100));

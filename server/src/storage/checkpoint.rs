@@ -17,7 +17,7 @@ pub const CHECKPOINT_KEY: &str = "checkpoint";
 
 const SCHEMA: u32 = 1;
 
-/// Name (number) and flushed length of a file.
+/// The number and flushed length of a key run file.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct FileLength {
     /// Number of a key run.
@@ -28,7 +28,7 @@ pub struct FileLength {
     pub length: u64,
 }
 
-/// A segment: base offset, flushed length, and where the digest chain stood when it was begun.
+/// A segment's base offset, flushed length and starting digest.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StoredSegment {
     /// Base offset.
@@ -37,13 +37,13 @@ pub struct StoredSegment {
     /// Bytes, file header included.
     #[prost(uint64, tag = "2")]
     pub length: u64,
-    /// 32 bytes; empty = written before digests were kept here.
+    /// The digest at the base offset: 32 bytes, or empty if unknown.
     #[prost(bytes = "bytes", tag = "3")]
     pub digest: Bytes,
 }
 
 impl StoredSegment {
-    /// The digest chain at its base offset, as far as it is known.
+    /// The digest at the segment's base offset, if known.
     #[must_use]
     pub fn start_digest(&self) -> Option<Digest> {
         if self.id == 0 {
@@ -71,10 +71,10 @@ pub struct Checkpoint {
     /// Applied index.
     #[prost(uint64, tag = "2")]
     pub index: u64,
-    /// Its term.
+    /// The term of the applied index.
     #[prost(uint64, tag = "3")]
     pub term: u64,
-    /// Which generation of files: an installed snapshot begins a new one beside the old.
+    /// The generation of the files. An installed snapshot starts a new one, next to the old one.
     #[prost(uint64, tag = "4")]
     pub generation: u64,
     /// Offset after the last record stored.
@@ -91,27 +91,27 @@ pub struct Checkpoint {
     pub state: Bytes,
 }
 
-/// Its applied index, alone.
+/// Decodes only the applied index of a checkpoint.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct IndexOnly {
     #[prost(uint64, tag = "2")]
     index: u64,
 }
 
-/// Applied index of a stored checkpoint; zero if it is none.
+/// The applied index of an encoded checkpoint, or zero if it cannot be decoded.
 #[must_use]
 pub fn checkpoint_index(stored: &Bytes) -> LogIndex {
     LogIndex(IndexOnly::decode(stored.clone()).map_or(0, |position| position.index))
 }
 
 impl Checkpoint {
-    /// A checkpoint of this schema.
+    /// Creates a checkpoint of the current schema, without files.
     #[must_use]
     pub fn at(index: LogIndex, term: Term, state: Bytes) -> Self {
         Self { schema: SCHEMA, index: index.get(), term: term.get(), state, ..Self::default() }
     }
 
-    /// As stored.
+    /// Encodes the checkpoint.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         self.encode_to_vec().into()
@@ -120,7 +120,7 @@ impl Checkpoint {
     /// Decodes a stored checkpoint. The path appears in errors.
     ///
     /// # Errors
-    /// `Newer`, naming the schema, or `Corrupt`.
+    /// `NewerFormat` or `Corrupt`.
     pub fn from_bytes(bytes: Bytes, location: &Path) -> Result<Self, StorageError> {
         let checkpoint = Self::decode(bytes)
             .map_err(|error| StorageError::corrupt(location, 0, format!("a checkpoint is unreadable: {error}")))?;
@@ -147,7 +147,7 @@ impl Checkpoint {
         Offset(self.next_offset)
     }
 
-    /// The digest at that offset, as the state machine computed it.
+    /// The digest at [`Self::next`], as the state machine computed it.
     #[must_use]
     pub fn digest(&self) -> Option<Digest> {
         Digest::from_slice(&StateSummary::decode(self.state.clone()).ok()?.digest)

@@ -1,4 +1,4 @@
-//! What can go wrong in the storage.
+//! The errors of the storage.
 
 use std::path::{Path, PathBuf};
 
@@ -10,19 +10,19 @@ pub enum StorageError {
     /// An I/O error. After a failed write the disk cannot be trusted (protocol B3).
     #[error("{what} {path}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// On which file.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// The bytes on disk are not those that were written. They are never served (protocol B6).
     #[error("{path} is damaged{}: {what}", at_byte(*position))]
     Corrupt {
-        /// Which file.
+        /// The damaged file.
         path: PathBuf,
-        /// Where; 0 for the whole of it.
+        /// The byte position, or 0 if the whole file is concerned.
         position: u64,
         /// The symptom.
         what: String,
@@ -30,29 +30,29 @@ pub enum StorageError {
     /// Written by a newer version. The files stay untouched, and the node does not start.
     #[error("{path}: {what}")]
     NewerFormat {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// What it has and what this software reads.
+        /// The file's version, and the newest that this software reads.
         what: String,
     },
-    /// The offset lies below the first that is stored.
+    /// The offset is below the first stored one.
     #[error("offset {offset} is below the first stored offset {first}")]
     BelowFirst {
-        /// Asked for.
+        /// The requested offset.
         offset: u64,
-        /// First stored.
+        /// The first stored offset.
         first: u64,
     },
-    /// The group is not hosted here (any more).
+    /// The group is not hosted here.
     #[error("group {0} has no files here")]
     UnknownGroup(u64),
-    /// The storage thread is gone.
+    /// The storage thread has exited.
     #[error("the storage has stopped")]
     Stopped,
 }
 
 impl StorageError {
-    /// A file is not there.
+    /// Whether the error is a missing file.
     #[must_use]
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound)

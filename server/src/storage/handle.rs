@@ -26,7 +26,7 @@ use super::snapshot::staging::CompleteSnapshot;
 /// Appends are buffered until the next tick, any other command, or this many bytes.
 const MAX_BUFFERED_BYTES: u64 = 128 * 1024;
 
-/// Appends that the thread was not woken for yet.
+/// Appends that have not been sent to the storage thread yet.
 #[derive(Default)]
 struct BufferedAppends {
     commands: Vec<Command>,
@@ -75,7 +75,7 @@ pub struct StorageHandle {
 }
 
 impl StorageHandle {
-    /// Whoever holds the other end of `commands` does them in order, and subtracts from `waiting` what it has done.
+    /// The receiver of `commands` executes them in order, and subtracts each finished append from `queued_bytes`.
     pub(super) fn new(
         commands: Sender<Command>,
         queued_bytes: Arc<AtomicU64>,
@@ -91,7 +91,7 @@ impl StorageHandle {
         self.hang_detector.hung_for()
     }
 
-    /// Everything that was held back, then `command`: the order of the calls is kept.
+    /// Sends the buffered appends and then `command`, which preserves the order of the calls.
     fn send(&self, command: Command) {
         let mut buffered = self.buffered.lock().expect("no thread panics while it holds the queue");
         for command in buffered.commands.drain(..).chain([command]) {
@@ -101,16 +101,17 @@ impl StorageHandle {
     }
 
     fn enqueue(&self, command: Command) {
-        // The thread ends only after `stop` or after it reported `Failed`: nothing is lost that was promised.
+        // The thread ends only after `stop` or after reporting `Failed`, so a failed send loses nothing that was
+        // promised.
         let _ = self.commands.send(command);
     }
 
-    /// A group without files yet.
+    /// Creates the group's files, unless it has some already.
     pub fn open(&self, group: GroupId) {
         self.send(Command::Open { group });
     }
 
-    /// Applied entries, in order. `waiting` counts the group's bytes in the queue.
+    /// Appends applied entries, in order. `queued_bytes` counts the group's bytes in the queue.
     pub fn append(&self, group: GroupId, entries: Vec<AppliedEntry>, queued_bytes: &Arc<AtomicU64>) {
         let bytes = entries
             .iter()
@@ -144,23 +145,23 @@ impl StorageHandle {
         !self.buffered.lock().expect("no thread panics while it holds the queue").commands.is_empty()
     }
 
-    /// Bytes in the queue, all groups.
+    /// The queued bytes of all groups.
     #[must_use]
     pub fn queued_bytes(&self) -> u64 {
         self.queued_bytes.load(Ordering::Relaxed)
     }
 
-    /// Flush everything of the group; then `Checkpointed`.
+    /// Flushes the group's files. The thread answers with `Checkpointed`.
     pub fn checkpoint(&self, group: GroupId, index: LogIndex, term: Term, state: Bytes) {
         self.send(Command::Checkpoint { group, index, term, state });
     }
 
-    /// Then `SnapshotReady`, if there is a checkpoint.
+    /// Lists the files of the newest checkpoint, if there is one. The thread answers with `SnapshotReady`.
     pub fn build_snapshot(&self, group: GroupId, to: ReplicaId) {
         self.send(Command::BuildSnapshot { group, to });
     }
 
-    /// Installs the staged snapshot at `index`, with `state` as its state machine. Then `Installed`.
+    /// Installs the staged snapshot at `index`, with `state` as its state machine. The thread answers with `Installed`.
     pub fn install(&self, group: GroupId, index: LogIndex, state: Bytes) {
         self.send(Command::Install { group, index, state });
     }
@@ -185,7 +186,7 @@ impl StorageHandle {
         self.send(Command::CheckpointDurable { group, index });
     }
 
-    /// Then `Surveyed`. `low`: the first offset that may still be read.
+    /// Measures the segments for retention, given the low watermark `low`. The thread answers with `Surveyed`.
     pub fn survey(&self, group: GroupId, low: Offset) {
         self.send(Command::Survey { group, low });
     }
@@ -195,12 +196,12 @@ impl StorageHandle {
         self.send(Command::Roll { group });
     }
 
-    /// Deletes everything of the group; then `Removed`.
+    /// Deletes all files of the group. The thread answers with `Removed`.
     pub fn remove(&self, group: GroupId) {
         self.send(Command::Remove { group });
     }
 
-    /// Files that checkpoints cover, with the lengths that never change; `None` once the storage has stopped.
+    /// The checkpointed files of all undamaged groups, with their flushed lengths. `None` if the storage has stopped.
     pub(super) fn durable_files(&self) -> Option<Vec<(GroupId, Vec<SnapshotFile>)>> {
         let (reply, response) = std::sync::mpsc::channel();
         self.send(Command::DurableFiles { reply });
@@ -217,7 +218,7 @@ impl StorageHandle {
         response.await.unwrap_or(Err(StorageError::Stopped))
     }
 
-    /// The group's files were found damaged (B6).
+    /// Marks the group's files as damaged, so that they are no longer served (protocol B6).
     pub fn report_damage(&self, group: GroupId, reason: String) {
         self.send(Command::Damaged { group, reason });
     }
@@ -252,7 +253,7 @@ impl StorageHandle {
         response.recv().unwrap_or(Err(StorageError::Stopped))
     }
 
-    /// Closed segments of a sound replica, as its newest durable checkpoint names them. Blocks.
+    /// The closed segments in the newest checkpoint of an undamaged replica. Blocks.
     ///
     /// # Errors
     /// As [`Self::segment`].
@@ -262,7 +263,7 @@ impl StorageHandle {
         response.recv().unwrap_or(Err(StorageError::Stopped))
     }
 
-    /// The key runs of the entries `from ..= through`. Blocks, and reads them here.
+    /// Reads the key runs of the entries in `range`, inclusive, on the calling thread. Blocks.
     ///
     /// # Errors
     /// As [`Self::segment`].
@@ -273,7 +274,7 @@ impl StorageHandle {
         runs::read_range(&dir, &files, range)
     }
 
-    /// The offset before the first record that was appended at this log time or later; the end if there is none.
+    /// The offset of the first record appended at this log time or later, or the end offset if there is none.
     ///
     /// # Errors
     /// As [`Self::segment`].
@@ -293,7 +294,7 @@ impl StorageHandle {
         response.await.unwrap_or(Err(StorageError::Stopped))
     }
 
-    /// Ends the thread once the queue is done.
+    /// Stops the thread after the queued commands.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
         self.send(Command::Stop);

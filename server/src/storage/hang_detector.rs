@@ -24,17 +24,17 @@ impl HangDetector {
         u64::try_from(self.base.elapsed().as_millis()).unwrap_or(u64::MAX - 1) + 1
     }
 
-    /// A command, or another attempt at one that had no room, begins.
+    /// Marks the start of a command, or of its retry after a full disk.
     pub fn begin(&self) {
         self.since.store(self.now(), Ordering::Relaxed);
     }
 
-    /// It is done, or waits for room.
+    /// Marks the end of a command, or the start of a wait for disk space.
     pub fn end(&self) {
         self.since.store(0, Ordering::Relaxed);
     }
 
-    /// How long the disk has hung. Zero if it does not.
+    /// How long the disk has hung, or zero.
     pub fn hung_for(&self) -> Duration {
         self.hung_at(self.now())
     }
@@ -55,9 +55,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_command_that_lasts_for_long_is_a_disk_that_hangs() {
+    fn only_a_command_beyond_the_threshold_counts_as_hung() {
         let detector = HangDetector::new();
-        assert_eq!(detector.hung_at(1_000_000), Duration::ZERO, "at rest");
+        assert_eq!(detector.hung_at(1_000_000), Duration::ZERO, "idle");
         detector.since.store(5_000, Ordering::Relaxed);
         assert_eq!(detector.hung_at(15_000), Duration::ZERO);
         assert_eq!(detector.hung_at(15_001), Duration::from_millis(10_001));

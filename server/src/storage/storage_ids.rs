@@ -30,7 +30,7 @@ pub struct StorageIds {
 }
 
 impl StorageIds {
-    /// Data of a replica were found at start.
+    /// Registers a replica whose data were found at startup.
     pub fn recovered(&self, group: GroupId, replica: ReplicaId, storage_id: GroupId) {
         let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
         inner.by_replica.insert((group, replica), storage_id);
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_takes_the_place_of_another_leaves_its_data_alone() {
+    fn a_replacement_replica_gets_its_own_storage_id() {
         let storage_ids = StorageIds::default();
         assert_eq!(storage_ids.assign(&assignment(1, false)), GroupId(7));
         assert_eq!(storage_ids.group(GroupId(7)), Some(GroupId(7)));
@@ -132,15 +132,15 @@ mod tests {
         assert_ne!(joined, GroupId(7));
         assert_eq!((storage_ids.current(GroupId(7)), storage_ids.group(joined)), (joined, Some(GroupId(7))));
         assert_eq!(storage_ids.hosted(GroupId(7), ReplicaId(12)), Some(joined));
-        assert_eq!(storage_ids.hosted(GroupId(7), ReplicaId(1)), None, "no snapshot comes in for it any more");
-        assert_eq!(storage_ids.group(GroupId(7)), None, "what the old one still had under way concerns nobody");
+        assert_eq!(storage_ids.hosted(GroupId(7), ReplicaId(1)), None, "the old replica accepts no snapshots");
+        assert_eq!(storage_ids.group(GroupId(7)), None, "late notices for the old replica are dropped");
         assert_eq!(storage_ids.retire(GroupId(7), ReplicaId(1)), Some(GroupId(7)));
         assert_eq!(storage_ids.retire(GroupId(7), ReplicaId(1)), None);
         assert_eq!(storage_ids.current(GroupId(7)), joined);
     }
 
     #[test]
-    fn files_whose_log_is_gone_are_left_alone() {
+    fn the_storage_ids_of_orphaned_files_are_not_reused() {
         let storage_ids = StorageIds::default();
         storage_ids.mark_orphaned([GroupId(7), GroupId(JOINED_BIT | 1)]);
         let alternatives = storage_ids.assign(&assignment(1, false));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_keeps_its_key_over_restarts() {
+    fn a_replica_keeps_its_storage_id_across_restarts() {
         let storage_ids = StorageIds::default();
         storage_ids.recovered(GroupId(7), ReplicaId(12), GroupId(JOINED_BIT | 12));
         assert_eq!(storage_ids.assign(&assignment(12, false)), GroupId(JOINED_BIT | 12));

@@ -2,7 +2,7 @@
 //! frees much at once delays every flush.
 //!
 //! ```text
-//!  partitions/removed/<number>             a segment or key run behind the low watermark, or a whole partition
+//!  partitions/removed/<number>             a segment or key run below the low watermark, or a whole partition
 //!                     <number>.removed     a file that is being deleted
 //! ```
 //! The next process finishes what this one leaves. While disk space is low, there are no pauses.
@@ -21,7 +21,7 @@ use super::error::StorageError;
 use super::file;
 
 const DIR: &str = "removed";
-/// With more files than these waiting there are no pauses: retention must give back as much as is published.
+/// Deletion runs without pauses while more files than this are queued, so that retention keeps up with publishing.
 const MAX_THROTTLED_BACKLOG: usize = 64;
 
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(super) struct Trash {
 }
 
 impl Trash {
-    /// Below `partitions`; goes on with what is there. `room`: number of the room that the disk has.
+    /// Opens the trash in `partitions`, and resumes deleting its content. `space_level` is the shared disk space level.
     pub fn open(partitions: &Path, space_level: Arc<AtomicU32>) -> Result<Self, StorageError> {
         let dir = partitions.join(DIR);
         file::create_dir(&dir)?;
@@ -50,12 +50,12 @@ impl Trash {
         Ok(trash)
     }
 
-    /// Files and folders of one folder: gone under their names, for good, when this returns. What is not there is gone
-    /// already.
+    /// Deletes files and folders that share one parent. Their names are durably gone when this returns. Missing paths
+    /// are ignored.
     pub fn purge(&mut self, paths: &[PathBuf]) -> Result<(), StorageError> {
         let moved: Vec<PathBuf> = paths.iter().filter_map(|path| self.move_in(path)).collect();
         if let Some(parent) = paths.first().and_then(|path| path.parent()) {
-            // None of them may come back, after a crash, with a part of its content.
+            // Flush the renames first, so that a crash cannot bring back a partly deleted file.
             file::sync_dir(parent)?;
         }
         moved.into_iter().for_each(|path| self.delete(path));
@@ -68,7 +68,7 @@ impl Trash {
         match fs::rename(path, &target) {
             Ok(()) => Some(target),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            // A full disk may have no room for a name: then room counts more than quiet.
+            // A rename can fail on a full disk. Freeing space then matters more than flush latency, so delete at once.
             Err(_) => {
                 let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
                 removed.unwrap_or_else(|error| log_failure(path, &error));
@@ -92,7 +92,8 @@ impl Trash {
     }
 }
 
-/// Nobody reads the file any more. Opened when its turn comes, under its last name: thousands may wait.
+/// Returns a check for whether no reader holds the file. It opens the file only on first use, because thousands may be
+/// queued.
 fn unused(path: &Path) -> impl Fn() -> bool + Send + 'static {
     let (path, own) = (tombstone_path(path), OnceLock::new());
     move || {
@@ -105,9 +106,9 @@ fn list(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
 }
 
-/// What is lost is its room, which the next start gets back.
+/// A failure only wastes disk space until the next start.
 fn log_failure(path: &Path, error: &std::io::Error) {
-    tracing::warn!(path = %path.display(), %error, "a file that is not needed any more cannot be removed");
+    tracing::warn!(path = %path.display(), %error, "cannot delete an obsolete file");
 }
 
 #[cfg(test)]
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn files_and_whole_folders_are_gone_at_once_and_entirely_soon() {
+    fn names_disappear_at_once_and_the_content_is_deleted_later() {
         let dir = tempfile::tempdir().unwrap();
         let mut trash = Trash::open(dir.path(), Arc::default()).unwrap();
         let group = dir.path().join("7");
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_reader_holds_keeps_its_content_and_nobody_else_begins_to_read_it() {
+    fn an_open_file_keeps_its_content_but_admits_no_new_readers() {
         let dir = tempfile::tempdir().unwrap();
         let mut trash = Trash::open(dir.path(), Arc::default()).unwrap();
         let path = dir.path().join("a.segment");
@@ -150,12 +151,12 @@ mod tests {
         assert_eq!(reader.metadata().unwrap().len(), 1 << 20);
         drop(reader);
         until_empty(dir.path());
-        assert!(flock(&late, FlockOperation::NonBlockingLockShared).is_ok(), "let go once it is gone");
+        assert!(flock(&late, FlockOperation::NonBlockingLockShared).is_ok(), "the lock is released after the deletion");
         assert_eq!(late.metadata().unwrap().len(), 0);
     }
 
     #[test]
-    fn what_an_earlier_process_left_is_taken_down() {
+    fn leftovers_of_an_earlier_process_are_deleted() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join(DIR).join("4/0")).unwrap();
         fs::write(dir.path().join(DIR).join("4/0/a.segment"), b"whole").unwrap();

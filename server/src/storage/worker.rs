@@ -30,10 +30,10 @@ use crate::storage::keys::index::KeyIndex;
 /// A shorter queue is not reported.
 const REPORTED_BACKLOG_BYTES: u64 = 4 << 20;
 
-/// A write that found no room is tried again after this long.
+/// A write that failed on a full disk is retried after this delay.
 const DISK_FULL_RETRY: std::time::Duration = std::time::Duration::from_millis(50);
 
-/// Where the storage lives and how it cuts.
+/// The location of the storage and the size of its segments.
 #[derive(Clone, Debug)]
 pub struct StorageSettings {
     /// `data_dir/partitions`.
@@ -49,21 +49,21 @@ pub enum StorageNotice {
     Checkpointed {
         /// The group.
         group: GroupId,
-        /// What to put into the log.
+        /// The checkpoint to write to the WAL.
         checkpoint: Checkpoint,
     },
-    /// A snapshot can be taken from these files.
+    /// A snapshot is ready to be sent.
     SnapshotReady {
         /// The group.
         group: GroupId,
-        /// For whom.
+        /// The replica that needs it.
         to: ReplicaId,
         /// Its position and state.
         checkpoint: Checkpoint,
         /// Its files.
         files: Vec<SnapshotFile>,
     },
-    /// A staged snapshot took the place of the group's files.
+    /// A staged snapshot has replaced the group's files.
     Installed {
         /// The group.
         group: GroupId,
@@ -72,7 +72,7 @@ pub enum StorageNotice {
         /// The state machine in it.
         image: StateMachineImage,
     },
-    /// What lies on the disk of the group.
+    /// The sizes and ages of the group's segments, for retention.
     Surveyed {
         /// The group.
         group: GroupId,
@@ -83,10 +83,10 @@ pub enum StorageNotice {
     Backlog {
         /// The group.
         group: GroupId,
-        /// Bytes still waiting.
+        /// Bytes still queued.
         bytes: u64,
     },
-    /// The files of a group are gone.
+    /// The group's files have been deleted.
     Removed {
         /// The group.
         group: GroupId,
@@ -97,33 +97,33 @@ pub enum StorageNotice {
     Damaged {
         /// The group.
         group: GroupId,
-        /// What was found.
+        /// A description of the damage.
         reason: String,
     },
-    /// A write or flush failed (B3), or a file that must be readable is damaged.
+    /// A write or flush failed, or a required file is damaged. The thread has stopped (protocol B3).
     Failed(StorageError),
 }
 
-/// The files of all partitions, before their thread runs.
+/// The files of all partitions, until the storage thread takes them over.
 pub struct Storage {
     settings: StorageSettings,
     groups: BTreeMap<GroupId, PartitionFiles>,
-    /// Found damaged at start: their files are kept as they are.
+    /// Groups whose files stay untouched, because they failed to recover or their replica is being replaced.
     preserved: BTreeSet<GroupId>,
     staged: StagedSnapshots,
-    /// Found damaged while running (B6): nothing of them is read or served any more.
+    /// Groups that were found damaged while running. Their files are no longer served (protocol B6).
     damaged: BTreeMap<GroupId, String>,
     trash: Trash,
     space_level: Arc<AtomicU32>,
-    /// Holds old keys of the state machines; `None`: every state machine keeps all of its keys in memory.
+    /// Holds the older idempotency keys. With `None`, every state machine keeps all its keys in memory.
     key_index: Option<KeyIndex>,
 }
 
 impl Storage {
-    /// Makes the folder if it is not there.
+    /// Opens the storage, and creates its folder if necessary.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// An I/O error.
     pub fn open(settings: StorageSettings) -> Result<Self, StorageError> {
         file::create_dir(&settings.partitions)?;
         let space_level = Arc::<AtomicU32>::default();
@@ -139,12 +139,12 @@ impl Storage {
         })
     }
 
-    /// Machines are restored with the blocks of this index that their checkpoints name.
+    /// Sets the key index from which recovered state machines get their key blocks.
     pub fn set_key_index(&mut self, index: KeyIndex) {
         self.key_index = Some(index);
     }
 
-    /// The files of a checkpoint, and the state machine in it.
+    /// Opens a checkpoint's files, and loads its state machine.
     fn open_files(
         &self,
         group: GroupId,
@@ -226,9 +226,9 @@ impl Storage {
 /// What [`Storage::recover`] found.
 #[derive(Clone, Debug)]
 pub struct Recovered {
-    /// Position and files.
+    /// The log position and the files.
     pub checkpoint: Checkpoint,
-    /// The state machine there.
+    /// The state machine at that position.
     pub image: StateMachineImage,
 }
 
@@ -237,7 +237,7 @@ struct Worker<F> {
     inbox: Receiver<Command>,
     notify: F,
     queued_bytes: Arc<AtomicU64>,
-    /// The node closes: what waits for room waits no longer.
+    /// Set at shutdown. A write that waits for disk space is then abandoned.
     stopping: Arc<AtomicBool>,
     hang_detector: Arc<HangDetector>,
 }
@@ -253,7 +253,7 @@ impl<F: Fn(StorageNotice)> Worker<F> {
                 Command::Read { group, read } => self.serve_read(group, read),
                 command => {
                     if let Err(error) = self.execute(command) {
-                        // Nothing more is written: what is on disk is what the last checkpoint says (B3).
+                        // Stop writing, so that the files still match the last checkpoint (protocol B3).
                         if !matches!(error, StorageError::Stopped) {
                             (self.notify)(StorageNotice::Failed(error));
                         }
@@ -264,7 +264,8 @@ impl<F: Fn(StorageNotice)> Worker<F> {
         }
     }
 
-    /// In their turn: they look at an index, the records are read on other threads. Nobody may be waiting any more.
+    /// Answers a read from the indexes. The records themselves are read on other threads. The caller may have gone
+    /// away.
     fn serve_read(&mut self, group: GroupId, read: Read) {
         match read {
             Read::Segment { offset, reply } => {
@@ -304,7 +305,7 @@ impl<F: Fn(StorageNotice)> Worker<F> {
         found
     }
 
-    /// B6: told once. The files stay as they are, for whoever repairs the replica.
+    /// Reports damage once per group (protocol B6). The files are kept for the repair.
     fn mark_damaged(&mut self, group: GroupId, reason: String) {
         let Some(files) = self.storage.groups.get_mut(&group) else { return };
         if self.storage.damaged.contains_key(&group) {
@@ -343,12 +344,12 @@ impl<F: Fn(StorageNotice)> Worker<F> {
         }
     }
 
-    /// An error means that the disk cannot be trusted.
+    /// Executes one command. An error means that the disk cannot be trusted.
     fn execute(&mut self, command: Command) -> Result<(), StorageError> {
         match command {
             Command::Open { group } => self.retry_while_disk_full(|worker| worker.open(group))?,
             Command::CommitSnapshot { group, snapshot, reply } => {
-                // Whoever received it tries again.
+                // A failure is not fatal, because the transfer is retried.
                 let placed = match self.hosts(group) {
                     true => staging::commit(&self.storage.settings.partitions, group, snapshot),
                     false => Err(StorageError::UnknownGroup(group.get())),
@@ -368,13 +369,13 @@ impl<F: Fn(StorageNotice)> Worker<F> {
                 let checkpoint = self.files(group)?.checkpoint(index, term, state)?;
                 (self.notify)(StorageNotice::Checkpointed { group, checkpoint });
             }
-            // Damage is not passed on.
+            // Never send damaged files to another replica.
             Command::BuildSnapshot { group, .. } if self.storage.damaged.contains_key(&group) => {}
             Command::DurableFiles { reply } => {
                 let _ = reply.send(self.durable_files());
             }
             Command::Flush { group, reply } => {
-                // Damage is an answer; a flush that fails is the end (B3).
+                // Known damage goes to the caller. A failed flush stops the node (protocol B3).
                 let known = self.read(group, |_| Ok(()));
                 let stored = match known {
                     Ok(()) => Ok(self.files(group)?.flush()?),
@@ -411,7 +412,7 @@ impl<F: Fn(StorageNotice)> Worker<F> {
                 }
             }
             Command::Survey { group, low } => {
-                // A replica that was quarantined keeps its files as they are; damage is told by `read`.
+                // A quarantined replica is not surveyed. `read` reports any new damage.
                 if let Ok(usage) = self.read(group, |files| files.survey(low)) {
                     (self.notify)(StorageNotice::Surveyed { group, usage });
                 }
@@ -459,20 +460,20 @@ impl<F: Fn(StorageNotice)> Worker<F> {
         Ok(())
     }
 
-    /// Received snapshots that nobody installs any more.
+    /// Deletes received snapshots that will never be installed.
     fn discard(&mut self, group: GroupId, obsolete: impl IntoIterator<Item = Checkpoint>) {
         let dir = group_dir(&self.storage.settings.partitions, group);
         let dirs: Vec<PathBuf> = obsolete.into_iter().map(|c| generation_dir(&dir, c.generation)).collect();
         self.purge(&dirs);
     }
 
-    /// What came of snapshots that nobody installs. Of no harm if it stays: the next start takes it down.
+    /// Deletes the folders of unneeded snapshots. A failure is harmless, because the next start deletes them.
     fn purge(&mut self, dirs: &[PathBuf]) {
         if dirs.is_empty() {
             return;
         }
         if let Err(error) = self.storage.trash.purge(dirs) {
-            tracing::warn!(%error, "a received snapshot that is not needed cannot be removed");
+            tracing::warn!(%error, "cannot delete an obsolete snapshot");
         }
     }
 

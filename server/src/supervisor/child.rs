@@ -1,4 +1,4 @@
-//! The node process: started or adopted, watched by pidfd, told to stop.
+//! The node process, as the supervisor sees it: started or adopted, watched through a pidfd, and stopped by a signal.
 
 use std::io::{BufRead, BufReader};
 use std::os::fd::OwnedFd;
@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use super::{ChildCommand, ENV_DIE_WITH, ENV_LAST_EXIT, ENV_SUPERVISOR_HASH};
 use crate::error::ServerError;
 
-/// The line by which a node tells its supervisor which incarnation it is, on its standard output.
+/// The prefix of the line on standard output by which a node reports its incarnation to the supervisor.
 pub(crate) const INCARNATION_LINE: &str = "incarnation ";
-/// A node that died has said its incarnation by then, if it got that far.
+/// How long to wait for that line after the node has exited.
 const INCARNATION_WAIT: Duration = Duration::from_millis(100);
 
 /// One node process.
@@ -25,7 +25,7 @@ pub(super) struct Child {
     pid: i32,
     pidfd: Arc<OwnedFd>,
     has_exited: watch::Receiver<bool>,
-    /// Absent for an adopted one: its exit status is not ours to collect.
+    /// `None` for an adopted process, because only its parent can collect its exit status.
     process: Option<std::process::Child>,
     incarnation: watch::Receiver<Option<Incarnation>>,
 }
@@ -59,7 +59,7 @@ impl Child {
         match watch_child(&mut process, sender) {
             Ok((pid, (pidfd, has_exited))) => Ok(Self { pid, pidfd, has_exited, process: Some(process), incarnation }),
             Err(error) => {
-                // Nobody would see it end. It is our child: the signal reaches it, and its end is on the way.
+                // The process cannot be watched, so kill and reap it.
                 let _ = process.kill();
                 let _ = process.wait();
                 Err(error)
@@ -78,34 +78,34 @@ impl Child {
         self.pid
     }
 
-    /// Waits for the exit. Exit code (≥ 0) or minus the signal; `None` if it was not our child.
+    /// Waits for the exit. Returns the exit code or the negated signal number, or `None` for an adopted process.
     pub async fn exited(&mut self) -> Result<Option<i32>, ServerError> {
         use std::os::unix::process::ExitStatusExt;
         let fault = |e| ServerError::io("cannot watch the node", e);
-        // The watching thread ends only by saying so.
+        // The watcher thread always sets the flag before it ends.
         let _ = self.has_exited.wait_for(|has_exited| *has_exited).await;
         let Some(process) = &mut self.process else { return Ok(None) };
         let status = process.wait().map_err(fault)?;
         Ok(status.code().or_else(|| status.signal().map(|signal| -signal)))
     }
 
-    /// Asks it to stop.
+    /// Sends SIGTERM.
     pub fn terminate(&self) {
-        // It may be gone already: then its exit is on the way to us.
+        // If the process has already exited, `exited` reports that.
         let _ = pidfd_send_signal(&self.pidfd, Signal::TERM);
     }
 
-    /// Which incarnation it was; `None` if it died before it had one: then there is nothing to tell.
+    /// The node's incarnation. `None` if it exited before it had one, in which case no exit notice is needed.
     pub async fn incarnation(&mut self) -> Option<Incarnation> {
         let known = tokio::time::timeout(INCARNATION_WAIT, self.incarnation.wait_for(Option::is_some)).await;
         known.ok()?.ok().and_then(|incarnation| *incarnation)
     }
 }
 
-/// A handle on the process, and whether it is gone.
+/// A pidfd, and a flag that becomes true when the process exits.
 type Watched = (Arc<OwnedFd>, watch::Receiver<bool>);
 
-/// Everything that hears of a process that was just started.
+/// Starts the threads that watch a new process's output and exit.
 fn watch_child(
     process: &mut std::process::Child,
     incarnation: watch::Sender<Option<Incarnation>>,
@@ -117,12 +117,12 @@ fn watch_child(
     Ok((pid, open(pid)?))
 }
 
-/// BLAKE3 of the secret, as the node shows it to the observers.
+/// The BLAKE3 hash of the secret, which the node presents to the observers.
 pub(super) fn hash(secret: &str) -> String {
     blake3::hash(secret.as_bytes()).to_hex().to_string()
 }
 
-/// Reads what the node says, on a thread of its own: it lives as long as the node does.
+/// Reads the node's standard output on a dedicated thread, which ends with the node.
 fn read_output(output: ChildStdout, incarnation: watch::Sender<Option<Incarnation>>) -> Result<(), ServerError> {
     let reader = move || {
         for line in BufReader::new(output).lines() {
@@ -139,7 +139,7 @@ fn read_output(output: ChildStdout, incarnation: watch::Sender<Option<Incarnatio
         .map_err(|e| ServerError::io("cannot start a thread", e))
 }
 
-/// Opens a handle on the process and watches it on a thread of its own.
+/// Opens a pidfd for the process, and watches it on a dedicated thread.
 fn open(pid: i32) -> Result<Watched, ServerError> {
     let fd = Arc::new(pidfd(pid).map_err(|e| ServerError::io(format!("cannot watch process {pid}"), e))?);
     let (sender, has_exited) = watch::channel(false);
@@ -153,7 +153,7 @@ fn open(pid: i32) -> Result<Watched, ServerError> {
     Ok((fd, has_exited))
 }
 
-/// Returns when the process has ended.
+/// Blocks until the process has exited.
 fn wait(pidfd: &OwnedFd) {
     // Only a signal interrupts the wait.
     while poll(&mut [PollFd::new(pidfd, PollFlags::IN)], None).is_err() {}
@@ -164,7 +164,7 @@ fn pidfd(pid: i32) -> std::io::Result<OwnedFd> {
     Ok(pidfd_open(pid, PidfdFlags::empty())?)
 }
 
-/// The parent process, which this one will not outlive; `None` if it is gone already and there is only init.
+/// Makes this process exit when its parent does. Returns the parent's process ID, if there is one.
 pub(super) fn exit_with_parent() -> Result<Option<i32>, ServerError> {
     let parent = rustix::process::getppid().map(Pid::as_raw_pid);
     if let Some(parent) = parent {
@@ -173,15 +173,15 @@ pub(super) fn exit_with_parent() -> Result<Option<i32>, ServerError> {
     Ok(parent)
 }
 
-/// Ends this process when process `pid` ends. A parent-death signal would not do: it comes when the parent's
-/// *thread* ends, and not to grandchildren.
+/// Makes this process exit when process `pid` does. A parent-death signal is not enough: it fires when the parent's
+/// *thread* ends, and does not reach grandchildren.
 pub(crate) fn exit_with(pid: i32) -> Result<(), ServerError> {
     let watched = pidfd(pid);
     let watch = move || {
         if let Ok(fd) = watched {
             wait(&fd);
         }
-        // No process, no watch: it ended before we looked.
+        // If the pidfd could not be opened, the process had already exited.
         std::process::exit(0);
     };
     std::thread::Builder::new()
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_exit_of_a_node_is_learnt_with_status_and_incarnation() {
+    async fn an_exit_reports_the_status_and_the_incarnation() {
         let mut child = Child::start(&shell("echo incarnation 7; exit 3"), "s", None, None).unwrap();
         assert_eq!(child.exited().await.unwrap(), Some(3));
         assert_eq!(child.incarnation().await, Some(Incarnation(7)));

@@ -14,27 +14,27 @@ use crate::config::ServerConfig;
 
 /// A notice is repeated this often until it is acknowledged.
 const RESEND_INTERVAL: Duration = Duration::from_millis(100);
-/// A warm stream says this often that it lives.
+/// An idle stream sends a keep-alive this often.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Status that is told when the kernel did not tell us: the node was another supervisor's child.
+/// The status reported for an adopted node, whose real exit status is unknown.
 const STATUS_UNKNOWN: i32 = 256;
 
 /// A node's exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Exit {
     pub incarnation: Incarnation,
-    /// Exit code (≥ 0) or minus the signal.
+    /// The exit code, or the negated signal number.
     pub status: Option<i32>,
 }
 
-/// The streams.
+/// Sends exit notices to all observers.
 #[derive(Debug)]
 pub(super) struct ExitNotifier {
     exit: watch::Sender<Option<Exit>>,
     logged: watch::Receiver<Option<Incarnation>>,
 }
 
-/// Tells when a notice is logged.
+/// Waits for the acknowledgement of one notice.
 #[derive(Debug)]
 pub(super) struct Logged {
     incarnation: Incarnation,
@@ -50,7 +50,7 @@ impl Logged {
 }
 
 impl ExitNotifier {
-    /// Opens a stream to each observer; they are kept open for as long as the supervisor lives.
+    /// Opens a stream to each observer. The streams reconnect for as long as the supervisor runs.
     pub fn start(config: &ServerConfig, secret: &str) -> Self {
         let (exit, exits) = watch::channel(None);
         let (acknowledge, logged) = watch::channel(None);
@@ -74,7 +74,7 @@ impl ExitNotifier {
         Self { exit, logged }
     }
 
-    /// Tells all observers, until one has logged it.
+    /// Sends the notice to all observers, and repeats it until one has logged it.
     pub fn notify(&self, exit: Exit) -> Logged {
         self.exit.send_replace(Some(exit));
         Logged { incarnation: exit.incarnation, logged: self.logged.clone() }
@@ -100,14 +100,14 @@ impl NoticeStream {
         }
     }
 
-    /// Holds one stream until it breaks; `None` if it never opened.
+    /// Runs one stream until it breaks. Returns `None` if it never opened or cannot send.
     async fn connect(&mut self) -> Option<()> {
         let channel = quorate_host::net::dial::observer(&self.address).await.ok()?;
         let (requests, outgoing) = mpsc::channel(16);
         requests.try_send(self.hello.clone()).ok()?;
         let mut client = SessionClient::new(channel);
         let mut answers = client.supervise(ReceiverStream::new(outgoing)).await.ok()?.into_inner();
-        // A notice from before this stream is sent on it at once.
+        // Send any pending notice on the new stream at once.
         self.exits.mark_changed();
         loop {
             let open = self.unacknowledged();
@@ -125,7 +125,7 @@ impl NoticeStream {
                                 newer
                             });
                         } else if !answer.accepted && !answer.error.is_empty() {
-                            tracing::debug!(observer = %self.address, error = %answer.error, "exit notice not taken");
+                            tracing::debug!(observer = %self.address, error = %answer.error, "exit notice rejected");
                         }
                     }
                     _ => return Some(()),
@@ -145,7 +145,7 @@ impl NoticeStream {
         (*self.exits.borrow()).filter(|exit| logged < Some(exit.incarnation))
     }
 
-    /// The notice if one is open, else a sign of life. `None`: the stream takes no more.
+    /// Sends the pending notice, or else a keep-alive. Returns `None` if the stream is closed.
     fn send(&self, requests: &mpsc::Sender<ExitNoticeRequest>) -> Option<()> {
         let message = match self.unacknowledged() {
             Some(exit) => ExitNoticeRequest {
@@ -157,7 +157,7 @@ impl NoticeStream {
             None => self.hello.clone(),
         };
         match requests.try_send(message) {
-            // A full queue holds this very notice already.
+            // A full queue already holds this notice.
             Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => Some(()),
             Err(mpsc::error::TrySendError::Closed(_)) => None,
         }

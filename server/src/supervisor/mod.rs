@@ -21,26 +21,26 @@ pub(crate) use child::{exit_with, INCARNATION_LINE};
 use exit_notices::{Exit, ExitNotifier};
 use state_file::StateFile;
 
-/// Environment of the node process: BLAKE3 of the supervisor's secret, hexadecimal. (Not `QUORATE_…`: those are
-/// configuration keys.)
+/// Passes the BLAKE3 hash of the supervisor's secret to the node, in hexadecimal. These variables avoid the prefix
+/// `QUORATE_`, which is reserved for configuration keys.
 pub const ENV_SUPERVISOR_HASH: &str = "QUORATED_SUPERVISOR_HASH";
-/// Environment of the node process: exit status of the one before (B2), minus the signal if it was killed.
+/// Passes the previous node process's exit code, or its negated signal number, to the node (protocol B2).
 pub const ENV_LAST_EXIT: &str = "QUORATED_LAST_EXIT";
-/// Environment of supervisor and node: they end when this process does (`quorate dev`).
+/// Names a process with which the supervisor and the node must exit. Used by `quorate dev`.
 pub const ENV_DIE_WITH: &str = "QUORATED_DIE_WITH";
 
-/// First delay before a restart; doubled up to the last.
+/// The first delay before a restart. It doubles up to the maximum.
 const MIN_RESTART_DELAY: Duration = Duration::from_secs(1);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
-/// A node that was up for this long is restarted after the first delay again.
+/// The restart delay is reset once a node has run for this long.
 const STABLE_UPTIME: Duration = Duration::from_secs(10);
-/// The exit notice is worth waiting for this long when the supervisor itself ends.
+/// How long an exiting supervisor waits for the last exit notice to be logged.
 const FINAL_NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How to start the node process: usually this very binary.
+/// The command that starts the node process, usually this same binary.
 #[derive(Clone, Debug)]
 pub struct ChildCommand {
-    /// Program.
+    /// The executable.
     pub program: PathBuf,
     /// Its arguments.
     pub args: Vec<OsString>,
@@ -57,19 +57,19 @@ pub fn run_supervisor(config: &ServerConfig, child: &ChildCommand) -> Result<i32
     let target = config.log_file.clone().map_or(LogTarget::Stderr, LogTarget::File);
     telemetry::init_logs(&target, &config.log_filter).map_err(|e| ServerError::Config(e.to_string()))?;
     let exit_with = if config.die_with_parent { child::exit_with_parent()? } else { None };
-    // B5: its own state file must find room too.
+    // The state file needs disk space too (protocol B5).
     config.disks()?.release_ballast_if_full().map_err(|e| ServerError::io("cannot release the ballast", e))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|e| ServerError::io("cannot start the runtime", e))?;
     let ended = runtime.block_on(supervise(config, child, exit_with));
-    // Who still waits for a disk that hangs is not waited for.
+    // Do not wait for a write that is blocked on a hung disk.
     runtime.shutdown_background();
     ended
 }
 
-/// When to start a node again, or not at all.
+/// Whether and when to restart a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RestartDecision {
     Restart(Duration),
@@ -86,7 +86,7 @@ fn restart_decision(status: Option<i32>, up: Duration, last: Duration) -> Restar
     RestartDecision::Restart(next_delay(if up >= STABLE_UPTIME { Duration::ZERO } else { last }))
 }
 
-/// 1, 2, 4 … 30 s.
+/// Doubles the delay, within 1 s to 30 s.
 fn next_delay(last: Duration) -> Duration {
     (last * 2).clamp(MIN_RESTART_DELAY, MAX_RESTART_DELAY)
 }
@@ -107,29 +107,29 @@ async fn supervise(config: &ServerConfig, command: &ChildCommand, exit_with: Opt
     loop {
         let child = match adopted.take() {
             Some((pid, incarnation)) => {
-                tracing::info!(pid, %incarnation, "watching the node that an earlier supervisor left behind");
+                tracing::info!(pid, %incarnation, "adopting the running node of a previous supervisor");
                 let adopted = Child::adopt(pid, incarnation);
                 if let Err(error) = &adopted {
-                    tracing::warn!(%error, "it ended meanwhile, or cannot be watched");
+                    tracing::warn!(%error, "cannot adopt the node; starting a new one");
                     continue;
                 }
                 adopted
             }
             None => Child::start(command, file.secret(), file.last_exit(), exit_with).inspect(|child| {
                 if let Err(error) = file.set_node(child.pid()) {
-                    tracing::error!(%error, "a later supervisor will not find this node");
+                    tracing::error!(%error, "cannot record the node's process ID; another supervisor could not adopt it");
                 }
                 tracing::info!(pid = child.pid(), "started the node");
             }),
         };
         let mut child = match child {
             Ok(child) => child,
-            // Whoever starts a supervisor learns at once that it cannot start anything.
+            // Fail at once on the first start, so that the operator sees the error.
             Err(error) if first => return Err(error),
             Err(error) => {
-                // The system lacks memory or processes, say. That passes, and nobody else would start the node.
+                // A shortage of memory or process IDs is temporary, and nothing else would restart the node.
                 delay = next_delay(delay);
-                tracing::error!(%error, "cannot start the node; trying again in {delay:?}");
+                tracing::error!(%error, "cannot start the node; retrying in {delay:?}");
                 tokio::select! {
                     () = tokio::time::sleep(delay) => continue,
                     _ = terminate.recv() => return Ok(0),
@@ -146,17 +146,21 @@ async fn supervise(config: &ServerConfig, command: &ChildCommand, exit_with: Opt
                 _ = terminate.recv() => stop_signals += 1,
                 _ = interrupt.recv() => stop_signals += 1,
             }
-            // The node drains at the first signal and stops at once at the second; it needs no third.
+            // Forward every signal. The node drains on the first one, and exits at once on the second.
             child.terminate();
         };
         let incarnation = child.incarnation().await;
-        tracing::warn!(?status, ?incarnation, pid = child.pid(), "the node exited");
+        if stop_signals > 0 && status == Some(0) {
+            tracing::info!(?status, ?incarnation, pid = child.pid(), "the node exited");
+        } else {
+            tracing::warn!(?status, ?incarnation, pid = child.pid(), "the node exited");
+        }
         let logged = incarnation.map(|incarnation| notices.notify(Exit { incarnation, status }));
-        // On a thread of its own: the notice does not wait for a disk that is busy, or hangs.
+        // Write on another thread, so that a busy or hung disk cannot delay the exit notice.
         let saved = tokio::task::spawn_blocking(move || {
             if let Err(error) = file.set_exit(status) {
-                // On a full disk, say: the node is started again all the same.
-                tracing::error!(%error, "how the node ended is not remembered");
+                // The disk may be full. Restart the node anyway.
+                tracing::error!(%error, "cannot record the node's exit status");
             }
             file
         });
@@ -176,12 +180,12 @@ async fn supervise(config: &ServerConfig, command: &ChildCommand, exit_with: Opt
             }
         };
         if let (Some(_), Some(logged)) = (ended, logged) {
-            // Without an observer there is nobody to tell: silence will do it, later.
+            // If no observer is reachable, they will suspect the node later because its heartbeats have stopped.
             let _ = tokio::time::timeout(FINAL_NOTICE_TIMEOUT, logged.done()).await;
         }
         let written = tokio::select! {
             written = saved => written.map_err(|e| ServerError::Supervisor(e.to_string()))?,
-            // Its disk hangs: whoever says so once more is not held up by it.
+            // The disk may hang, so let another signal end the wait.
             _ = terminate.recv() => return Ok(ended.unwrap_or_default()),
             _ = interrupt.recv() => return Ok(ended.unwrap_or_default()),
         };
@@ -204,7 +208,7 @@ mod tests {
         assert_eq!(restart_decision(Some(-9), second, second), RestartDecision::Restart(2 * second));
         assert_eq!(restart_decision(Some(1), second, 16 * second), RestartDecision::Restart(30 * second));
         assert_eq!(restart_decision(Some(1), 11 * second, 30 * second), RestartDecision::Restart(second));
-        // A disk that hung loses nothing, and may be well by then.
+        // A hung disk has lost no data, and may have recovered by the restart.
         assert_eq!(restart_decision(Some(EXIT_HUNG), 60 * second, Duration::ZERO), RestartDecision::Restart(second));
     }
 

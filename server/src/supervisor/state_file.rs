@@ -26,11 +26,11 @@ pub(super) struct StateFile {
 }
 
 impl StateFile {
-    /// Locks it; another supervisor of the same directory is an error.
+    /// Opens and locks the file. Fails if another supervisor holds the lock.
     pub fn open(data_dir: &Path) -> Result<Self, ServerError> {
         let path = data_dir.join(NAME);
         let fault = |what: String| ServerError::DataDir { path: data_dir.to_owned(), what };
-        std::fs::create_dir_all(data_dir).map_err(|e| fault(format!("cannot be made: {e}")))?;
+        std::fs::create_dir_all(data_dir).map_err(|e| fault(format!("cannot be created: {e}")))?;
         let mut file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -57,8 +57,8 @@ impl StateFile {
         })
     }
 
-    /// The node of an earlier supervisor, if it still runs: it must hold the data directory's lock under that very
-    /// process id, so that a re-used id is not taken for it.
+    /// The node of a previous supervisor, if it is still running. It must hold the data directory's lock under the
+    /// recorded process ID, so that a reused ID is not mistaken for it.
     pub fn orphan(&self, data_dir: &Path) -> Option<(i32, Incarnation)> {
         let pid = self.node.filter(|_| !self.secret.is_empty())?;
         let mut lock = File::open(data_dir.join("LOCK")).ok()?;
@@ -75,30 +75,30 @@ impl StateFile {
         Some((pid, Incarnation(incarnation)))
     }
 
-    /// Draws the secret of this supervisor.
+    /// Generates and stores a new secret.
     pub fn renew_secret(&mut self) -> Result<(), ServerError> {
         let (high, low): (u128, u128) = (rand::random(), rand::random());
         self.secret = format!("{high:032x}{low:032x}");
         self.write()
     }
 
-    /// Shown to the observers; its hash goes to the node.
+    /// The secret that authenticates exit notices. The node gets only its hash.
     pub fn secret(&self) -> &str {
         &self.secret
     }
 
-    /// How the last node ended, for the next one: after a disk error its log is suspect whatever it looks like (B2).
+    /// The previous node's exit status. After a disk error, the WAL is suspect however intact it looks (protocol B2).
     pub fn last_exit(&self) -> Option<i32> {
         self.last_exit
     }
 
-    /// A node runs. It was told how the last one ended; that is no news for the next.
+    /// Records a newly started node. Clears the last exit status, which that node has already received.
     pub fn set_node(&mut self, pid: i32) -> Result<(), ServerError> {
         (self.node, self.last_exit) = (Some(pid), None);
         self.write()
     }
 
-    /// It exited.
+    /// Records that the node has exited.
     pub fn set_exit(&mut self, status: Option<i32>) -> Result<(), ServerError> {
         self.node = None;
         self.last_exit = status;
@@ -113,7 +113,7 @@ impl StateFile {
         if let Some(status) = self.last_exit {
             text += &format!("last_exit = {status}\n");
         }
-        // Over what is there, then cut: on a full disk the old text is not given up for one that does not fit.
+        // Overwrite first and truncate afterwards, so that the write needs no new block on a full disk.
         let written = self
             .file
             .seek(SeekFrom::Start(0))
@@ -136,7 +136,7 @@ mod tests {
     use crate::error::EXIT_DISK;
 
     #[test]
-    fn a_second_supervisor_is_told_of_the_first() {
+    fn a_second_supervisor_is_refused_and_names_the_first() {
         let dir = tempfile::tempdir().unwrap();
         let mut first = StateFile::open(dir.path()).unwrap();
         first.renew_secret().unwrap();
@@ -156,7 +156,7 @@ mod tests {
         std::fs::write(dir.path().join("LOCK"), format!("{me}\n")).unwrap();
         std::fs::write(dir.path().join("IDENTITY"), "quorate-identity 1\nincarnation = 5\n").unwrap();
         let second = StateFile::open(dir.path()).unwrap();
-        assert_eq!(second.orphan(dir.path()), None, "nobody holds the lock");
+        assert_eq!(second.orphan(dir.path()), None, "the lock is not held");
         let lock = File::open(dir.path().join("LOCK")).unwrap();
         flock(&lock, FlockOperation::NonBlockingLockExclusive).unwrap();
         assert_eq!(second.orphan(dir.path()), Some((me, Incarnation(5))));
@@ -164,14 +164,14 @@ mod tests {
     }
 
     #[test]
-    fn how_a_node_ended_is_remembered_for_the_next_start() {
+    fn the_exit_status_is_kept_for_the_next_start() {
         let dir = tempfile::tempdir().unwrap();
-        // A disk error; a panic, after which the key index begins anew; nobody knows.
+        // A disk error, a panic (which discards the key index), and an unknown status.
         for status in [Some(EXIT_DISK), Some(-6), None] {
             StateFile::open(dir.path()).unwrap().set_exit(status).unwrap();
             assert_eq!(StateFile::open(dir.path()).unwrap().last_exit(), status);
         }
-        // A host that dies months later says nothing of that disk error.
+        // A successful start clears the status, so that a later power loss is not mistaken for that disk error.
         let mut file = StateFile::open(dir.path()).unwrap();
         file.set_exit(Some(EXIT_DISK)).unwrap();
         file.set_node(1).unwrap();

@@ -13,7 +13,7 @@ async fn latest(node: &Node, term: Term) -> Result<ListedOffset, Refusal> {
 }
 
 #[tokio::test]
-async fn the_latest_offset_is_the_one_that_the_read_index_confirmed_in_the_current_term() {
+async fn the_latest_offset_needs_a_read_index_in_the_current_term() {
     let node = node();
     node.lead(4);
     assert_eq!(latest(&node, Term(3)).await.unwrap(), ListedOffset { offset: Offset(3), term: Term(3) });
@@ -21,7 +21,7 @@ async fn the_latest_offset_is_the_one_that_the_read_index_confirmed_in_the_curre
 }
 
 #[tokio::test]
-async fn an_offset_by_time_waits_for_the_read_index_and_is_never_below_the_low_watermark() {
+async fn an_offset_by_time_stays_within_the_watermarks() {
     let node = node();
     node.apply(0, &[b"a", b"b"]);
     node.apply(2, &[b"c"]);

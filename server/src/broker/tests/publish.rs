@@ -16,7 +16,7 @@ async fn calls_beyond_the_window_of_their_connection_are_refused() {
 }
 
 #[tokio::test]
-async fn damaged_truncated_and_empty_batches_are_refused_before_the_core_sees_them() {
+async fn malformed_batches_are_refused_before_they_reach_the_core() {
     let node = node();
     let good = batch(&[b"a"]);
     let mut flipped = good.to_vec();

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_principal_beyond_its_rate_is_refused_with_a_delay_and_others_are_not() {
+async fn only_the_principal_over_its_rate_is_refused_with_a_delay() {
     let node = node();
     let publish = async |name| node.broker.publish(&node.principal(name), publish_of(batch(&[&[7; 2_400]]))).await;
     let take = || async { drop(node.next_request().await) };
@@ -17,7 +17,7 @@ async fn a_principal_beyond_its_rate_is_refused_with_a_delay_and_others_are_not(
 }
 
 #[tokio::test]
-async fn a_principal_with_too_much_in_flight_is_refused_with_a_delay_until_that_is_answered() {
+async fn a_principal_over_its_in_flight_limit_is_refused_until_answered() {
     let node = node_with(ClientLimits { principal: Quota { bytes_per_second: 0, max_bytes: 4_000 }, ..LIMITS });
     let publish = || node.broker.publish(&node.caller, publish_of(batch(&[&[7; 2_400]])));
     for _ in 0..2 {

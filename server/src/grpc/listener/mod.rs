@@ -96,7 +96,7 @@ fn spawn_connection(Accepted { stream, slot }: Accepted, open: Arc<()>, routes: 
             () = client.socket.closed() => return,
         };
         if let Err(error) = ended {
-            tracing::debug!(%error, "a client's connection broke");
+            tracing::debug!(%error, "client connection failed");
         }
     });
 }

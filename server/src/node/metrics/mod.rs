@@ -17,7 +17,7 @@ const fn metric(name: &'static str, kind: MetricKind, unit: Unit, help: &'static
 
 use MetricKind::{Counter as C, Gauge as G, Histogram as H};
 
-/// All of them, with units.
+/// Every metric that is specific to a data node, with its unit and help text.
 pub(super) const METRICS: &[Metric] = &[
     metric("quorate_publish_batches_total", C, Unit::Count, "Publishes answered with a receipt"),
     metric("quorate_publish_records_total", C, Unit::Count, "Records in the publishes answered with a receipt"),
@@ -84,31 +84,26 @@ pub(super) const METRICS: &[Metric] = &[
     ),
     metric("quorate_catch_up_readers", G, Unit::Count, "Catch-up readers being tracked"),
     metric("quorate_degraded_peers", G, Unit::Count, "Peers whose links this node has found to be slow (S4)"),
-    metric("quorate_leaders", G, Unit::Count, "Replicas of this node that lead"),
-    metric("quorate_replicas", G, Unit::Count, "Replicas of this node"),
-    metric("quorate_disk_ok", G, Unit::Count, "0 when the write-ahead log failed or stalls"),
-    metric("quorate_disk_space_level", G, Unit::Count, "Disk space level: 0 ample, 1 nearly full, 2 full"),
+    metric("quorate_leaders", G, Unit::Count, "Partitions that this node leads"),
+    metric("quorate_replicas", G, Unit::Count, "Replicas that this node hosts"),
+    metric("quorate_disk_ok", G, Unit::Count, "0 while the write-ahead log has failed or is stalled"),
+    metric("quorate_disk_space_level", G, Unit::Count, "Disk space level: 0 sufficient, 1 low, 2 full"),
     metric("quorate_disk_free_bytes", G, Unit::Bytes, "Free bytes, by directory"),
     metric("quorate_disk_free_inodes", G, Unit::Count, "Free inodes, by directory"),
-    metric("quorate_disk_ballast_bytes", G, Unit::Bytes, "Bytes that are released when the disk is full, by directory"),
+    metric("quorate_disk_ballast_bytes", G, Unit::Bytes, "Size of the ballast file, by directory"),
     metric("quorate_scrub_bytes_total", C, Unit::Bytes, "Bytes read by the scrub"),
     metric("quorate_scrub_passes_total", C, Unit::Count, "Completed passes of the scrub"),
     metric("quorate_scrub_damaged_total", C, Unit::Count, "Damaged files found by the scrub"),
     metric("quorate_elections_total", C, Unit::Count, "Elections won"),
-    metric("quorate_fences_total", C, Unit::Count, "Times that a fence closed for lack of contact"),
-    metric("quorate_vetoes_total", C, Unit::Count, "Votes refused by the gate"),
+    metric("quorate_fences_total", C, Unit::Count, "Times that a leader was fenced for lack of quorum contact"),
+    metric("quorate_vetoes_total", C, Unit::Count, "Votes refused by the vote gate"),
     metric(
         "quorate_stale_messages_total",
         C,
         Unit::Count,
         "Peer messages for replicas that are not hosted here (protocol M3)",
     ),
-    metric(
-        "quorate_stale_responses_total",
-        C,
-        Unit::Count,
-        "Messages of this node that a peer answered STALE_INCARNATION",
-    ),
+    metric("quorate_stale_responses_total", C, Unit::Count, "Messages that a peer rejected with STALE_INCARNATION"),
     metric("quorate_quarantined_total", C, Unit::Count, "Replicas quarantined"),
     metric("quorate_snapshots_sent_total", C, Unit::Count, "Snapshots that this node began to send to a follower"),
     metric(
@@ -122,6 +117,6 @@ pub(super) const METRICS: &[Metric] = &[
         "quorate_failover_phase_seconds",
         H,
         Unit::Seconds,
-        "Steps of an election from the permit's receipt on, by phase",
+        "Duration of each election phase, starting when the permit arrives",
     ),
 ];

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_changes_is_shown_at_once_and_what_rests_within_five_rounds() {
+    fn changed_partitions_refresh_at_once_and_idle_ones_within_five_rounds() {
         let refreshes = |partitions: usize| {
             let mut schedule = RefreshSchedule::default();
             let mut round = |(end, serves)| {

@@ -45,9 +45,9 @@ impl DiskMonitor {
     pub fn set_space_level(&self, level: DiskSpace) {
         self.space_level.store(level.number(), Ordering::Relaxed);
         match level {
-            DiskSpace::Sufficient => tracing::info!("the disk has room again: publishes are taken"),
-            DiskSpace::Low => tracing::warn!("the disk is nearly full: no publishes are taken, leaders go elsewhere"),
-            DiskSpace::Full => tracing::error!("the disk is full: nothing that carries records is appended"),
+            DiskSpace::Sufficient => tracing::info!("the disk has enough free space again: accepting publishes"),
+            DiskSpace::Low => tracing::warn!("the disk is nearly full: refusing publishes and handing off leaders"),
+            DiskSpace::Full => tracing::error!("the disk is full: no entries with records are appended"),
         }
     }
 
@@ -66,7 +66,7 @@ impl DiskMonitor {
 
     /// The WAL was found damaged while running. Its marker must now survive until the next start.
     pub fn on_wal_damaged(&mut self, damage: &str) {
-        tracing::error!(damage, "the write-ahead log is damaged: this node leads nothing until it is started again");
+        tracing::error!(damage, "the write-ahead log is damaged: this node will not lead until it restarts");
         self.wal_suspect = false;
     }
 }

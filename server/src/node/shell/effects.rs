@@ -94,23 +94,23 @@ impl Shell {
             NodeEffect::Reopen { group, replica } => {
                 tracing::warn!(
                     %group, %replica,
-                    "the replica that was to take this one's place was given up: starting again to open its data"
+                    "the replacement of this replica was cancelled: restarting to reopen its data"
                 );
                 let drain = self.start_drain();
                 self.follow_ups.extend(drain);
             }
             NodeEffect::RaiseIncarnation(above) => {
-                tracing::warn!(%above, "this node's disk is a new one: raising its incarnation and starting again");
+                tracing::warn!(%above, "this node has a new disk: restarting with a higher incarnation");
                 self.lifecycle.exit(ExitReason::NewDisk(above));
             }
             NodeEffect::Fatal(reason) => {
-                tracing::error!(%reason, "the observers refuse this node for good");
+                tracing::error!(%reason, "the observers refuse this node permanently");
                 self.lifecycle.exit(ExitReason::Refused(reason));
             }
 
             // Logs and metrics.
             NodeEffect::Quarantined { group, reason } => {
-                tracing::error!(%group, %reason, "replica set aside: its data cannot be trusted; its files are kept");
+                tracing::error!(%group, %reason, "replica quarantined: its data cannot be trusted; its files are kept");
                 self.metrics.quarantined.increment(1);
             }
             NodeEffect::Note { group, note } => self.log_note(group, &note),
@@ -122,7 +122,7 @@ impl Shell {
         let index = envelope.message.get_snapshot().get_metadata().index;
         let (group, to) = (envelope.group, envelope.to);
         let Some((checkpoint, files)) = self.replicas.built_snapshot(group, index) else {
-            tracing::warn!(%group, %node, index, "snapshot not sent: none of this index was built");
+            tracing::warn!(%group, %node, index, "snapshot not sent: no snapshot was built at this index");
             self.follow_ups.push(NodeEvent::SnapshotSent { group, to, ok: false });
             return;
         };
@@ -148,16 +148,16 @@ impl Shell {
                 tracing::debug!(%group, rule, %candidate, "vote refused");
                 self.metrics.vetoes.increment(1);
             }
-            Note::HandoffFailed(why) => tracing::warn!(%group, why, "planned handoff given up"),
+            Note::HandoffFailed(why) => tracing::warn!(%group, why, "planned handoff aborted"),
             Note::RolledBack(reported) => tracing::error!(
                 %group, %reported,
-                "the log ends before an entry that this replica had reported as flushed: the host was put back from an old copy. \
-                 It only vetoes until it has caught up with a leader"
+                "the log ends before an entry that this replica reported as flushed: the host was rolled back to a \
+                 disk snapshot. The replica does not vote until it has caught up"
             ),
             Note::PermitSeen(epoch) => tracing::debug!(%group, %epoch, "permit seen"),
-            Note::MembershipStep => tracing::info!(%group, "changing the members"),
+            Note::MembershipStep => tracing::info!(%group, "changing the membership"),
             Note::OverloadChanged(OverloadLevel::None) => {
-                tracing::info!(%group, "the log has caught up: nothing is refused")
+                tracing::info!(%group, "the log has caught up: no longer shedding load")
             }
             Note::OverloadChanged(strain) => {
                 tracing::warn!(%group, refused = strain.shed_priorities(), "the log is behind: degraded mode");
@@ -169,7 +169,7 @@ impl Shell {
             Note::Dropped(why) => tracing::debug!(%group, why, "message dropped"),
             Note::RejectedAsStale { by } => tracing::warn!(
                 %group, node = %by,
-                "STALE_INCARNATION: that node does not host the replica addressed (not yet, or not any more)"
+                "STALE_INCARNATION: the peer does not host the addressed replica (not yet, or no longer)"
             ),
         }
     }

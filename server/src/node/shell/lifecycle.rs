@@ -87,13 +87,13 @@ impl Lifecycle {
         let Phase::Draining { since } = self.phase else { return false };
         let DrainProgress { leaders, no_target, observer } = progress();
         let why = if leaders == 0 {
-            "no leader is left"
+            "all leaders were handed off"
         } else if no_target {
-            "no other node can take the leaders that are left"
+            "no other node can take the remaining leaders"
         } else if !observer {
             "no observer is connected"
         } else if now.since(since) >= self.drain_timeout {
-            "the time to drain is over"
+            "the drain timed out"
         } else {
             return false;
         };

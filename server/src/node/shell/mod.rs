@@ -129,7 +129,7 @@ impl Shell {
     fn start_drain(&mut self) -> Option<NodeEvent> {
         let now = self.clock.now();
         self.lifecycle.start_drain(now).then(|| {
-            tracing::info!(leaders = self.core.status(now).leaders, "draining: handing leaders over");
+            tracing::info!(leaders = self.core.status(now).leaders, "draining: handing off leaders");
             NodeEvent::Drain
         })
     }
@@ -176,7 +176,7 @@ impl EventHandler for Shell {
             ShellEvent::Keys(notice) => self.replicas.on_key_index(notice),
             ShellEvent::Wal(notice) => self.on_wal(notice),
             ShellEvent::DiskFailed(reason) => {
-                tracing::error!(%reason, "the disk cannot be trusted: leaving with status 74");
+                tracing::error!(%reason, "a disk write or flush failed; exiting with status 74");
                 Some(NodeEvent::WalPoisoned)
             }
             ShellEvent::WalDamaged(damage) => {

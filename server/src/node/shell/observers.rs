@@ -57,7 +57,7 @@ impl ObserverSessions {
     fn log_refusal(&mut self, observer: NodeId, message: &SessionDown) {
         match message {
             SessionDown::Refused { reason, fatal: false, .. } if self.refusals.get(&observer) != Some(reason) => {
-                tracing::warn!(%observer, reason, "an observer refuses this node for now; it is asked again");
+                tracing::warn!(%observer, reason, "an observer refused this node; retrying");
                 self.refusals.insert(observer, reason.clone());
             }
             SessionDown::Welcome { .. } => drop(self.refusals.remove(&observer)),

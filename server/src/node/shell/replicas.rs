@@ -306,7 +306,7 @@ impl HostedReplicas {
             if !std::mem::replace(&mut replica.key_window_short, short) && short {
                 tracing::warn!(
                     %group, keys = status.keys, window = ?status.key_age,
-                    "idempotency keys younger than 24 h are forgotten: there are too many of them"
+                    "the key window is shorter than 24 h: there are too many idempotency keys"
                 );
             }
             // A re-created topic has the same labels as the deleted one.

@@ -26,7 +26,7 @@ struct Slot<V> {
     entry: Option<Entry<V>>,
 }
 
-/// The cache.
+/// Caches blocks for the readers that watch them.
 #[derive(Debug)]
 pub(super) struct BlockCache<K, V> {
     limit: u64,
@@ -68,7 +68,7 @@ impl<K: Copy + Eq + Hash, V> BlockCache<K, V> {
         self.used + bytes <= self.limit / 4 * 3
     }
 
-    /// One more reader is interested in a block.
+    /// Registers a reader's interest in a block.
     pub fn watch(&mut self, key: K) {
         self.slots.entry(key).or_insert(Slot { readers: 0, claims: 0, entry: None }).readers += 1;
     }
@@ -88,7 +88,7 @@ impl<K: Copy + Eq + Hash, V> BlockCache<K, V> {
         }
     }
 
-    /// A reader has passed a block, or will never come to it.
+    /// Ends a reader's interest in a block. The block is dropped when its last reader leaves.
     pub fn unwatch(&mut self, key: K, claimed: bool) {
         if claimed {
             self.count_claims(key, |claims| claims - 1);
@@ -106,7 +106,7 @@ impl<K: Copy + Eq + Hash, V> BlockCache<K, V> {
         self.slots.get(&key).is_some_and(|slot| slot.entry.is_some())
     }
 
-    /// The block, if it is here.
+    /// Returns the block if it is cached, and marks it as recently used.
     pub fn get(&mut self, key: K) -> Option<&V> {
         let slot = self.slots.get_mut(&key)?;
         let (claimed, held) = (slot.claims > 0, slot.entry.as_mut()?);
@@ -161,15 +161,14 @@ mod tests {
     use crate::config::ServerConfig;
     use crate::storage::BLOCK_BYTES;
 
-    /// Blocks end where the index has a point, one every 32 KiB.
+    /// Blocks end at index points, which are 32 KiB apart.
     const BLOCK: u64 = BLOCK_BYTES + (32 << 10);
     /// Fetches that a reader needs for one block.
     const STEPS: u64 = 8;
     const READERS: u64 = 1_000;
 
-    /// Who reads when: reader `r` makes a step every `1 + r % 97` turns, so that the fastest is a hundred times as fast
-    /// as the
-    /// slowest. Yields (reader, block).
+    /// The sequence of reads, as (reader, block). Reader `r` fetches in every `1 + r % 97`-th round, so the fastest is
+    /// about 100 times as fast as the slowest.
     fn trace() -> impl Iterator<Item = (u64, u64)> {
         (0..4_000_u64).flat_map(|rank| {
             (0..READERS).filter_map(move |reader| {
@@ -179,7 +178,7 @@ mod tests {
         })
     }
 
-    /// The same memory, least recently used first, whoever is interested.
+    /// A plain LRU cache of the same size, for comparison.
     struct Plain {
         blocks: HashMap<(u64, u64), u64>,
         uses: BTreeMap<u64, (u64, u64)>,
@@ -201,11 +200,11 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_readers_at_different_speeds_keep_their_blocks_where_plain_lru_loses_them() {
-        assert!(READERS * BLOCK <= ServerConfig::default().catch_up_cache_bytes, "they fit without any setting");
+    fn slow_readers_keep_their_blocks_where_plain_lru_evicts_them() {
+        assert!(READERS * BLOCK <= ServerConfig::default().catch_up_cache_bytes, "they fit in the default cache");
         let (mut cache, mut at) = (BlockCache::new(READERS * BLOCK), HashMap::new());
         let mut plain = Plain { blocks: HashMap::new(), uses: BTreeMap::new(), clock: 0 };
-        // Of each reader: its reads, those found here, those found there.
+        // Per reader: reads, hits in the block cache, hits in the LRU cache.
         let mut counts = vec![[0_u64; 3]; usize::try_from(READERS).unwrap()];
         let (mut loads, mut blocks) = (0, 0);
         for key in trace() {
@@ -237,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_goes_with_its_last_reader_although_there_is_room() {
+    fn a_block_is_dropped_when_its_last_reader_leaves() {
         let mut cache = BlockCache::new(100);
         cache.watch('a');
         cache.watch('a');
@@ -247,17 +246,17 @@ mod tests {
         cache.unwatch('a', false);
         assert!(cache.get('a').is_none() && cache.used() == 0);
         cache.insert('a', 1, 10, true);
-        assert!(!cache.contains('a'), "its reader went away while it was read");
+        assert!(!cache.contains('a'), "its reader left while it was being read");
     }
 
     #[test]
-    fn what_a_reader_left_on_the_way_of_another_goes_before_anything_that_is_claimed() {
+    fn unclaimed_blocks_are_evicted_before_claimed_ones() {
         let mut cache = BlockCache::new(30);
         "abbccd".chars().for_each(|key| cache.watch(key));
         "abccd".chars().for_each(|key| cache.claim(key));
         "abc".chars().for_each(|key| cache.insert(key, (), 10, key == 'a'));
         "bc".chars().for_each(|key| cache.unwatch(key, true));
-        assert!(cache.contains('b'), "there is room");
+        assert!(cache.contains('b'), "the cache has space");
         cache.insert('d', (), 10, false);
         cache.insert('b', (), 10, true);
         assert_eq!("abcd".chars().filter(|key| cache.contains(*key)).collect::<String>(), "acd");
@@ -265,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn without_room_what_was_read_ahead_goes_first_from_its_far_end_then_the_least_recently_used() {
+    fn the_farthest_read_ahead_is_evicted_first_then_least_recently_used() {
         let mut cache = BlockCache::new(50);
         "abcdef".chars().for_each(|key| cache.watch(key));
         "abcdef".chars().for_each(|key| cache.claim(key));
@@ -280,7 +279,7 @@ mod tests {
         cache.insert('e', (), 30, false);
         assert_eq!(held(&cache), "aef");
         cache.insert('b', (), 60, false);
-        assert_eq!((held(&cache).as_str(), cache.used()), ("aef", 50), "what never fits pushes nobody out");
+        assert_eq!((held(&cache).as_str(), cache.used()), ("aef", 50), "an oversized block evicts nothing");
         assert_eq!(cache.evicted(), 40);
     }
 }

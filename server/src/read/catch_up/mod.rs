@@ -38,12 +38,12 @@ use threads::{ReadRequest, Shared};
 /// Blocks are rarely larger: one entry plus one index interval.
 const LARGE_BLOCK_BYTES: usize = 1 << 20;
 
-/// Bounds of catch-up reads.
+/// The settings for catch-up reads.
 #[derive(Clone, Debug)]
 pub struct CatchUpSettings {
-    /// Threads that read.
+    /// Number of reader threads.
     pub threads: usize,
-    /// Bytes of blocks in memory.
+    /// Size of the block cache in bytes.
     pub cache_bytes: u64,
     /// Initial limit on the bytes read from disk per second, and on the bytes returned per second.
     pub bytes_per_second: u64,
@@ -100,7 +100,7 @@ impl CatchUpReader {
         UnsentRead { shared: &self.shared, group, next: Some(found.next) }
     }
 
-    /// How many readers it knows of.
+    /// The number of readers being tracked.
     #[cfg(test)]
     pub(crate) fn readers(&self) -> usize {
         self.shared.readers().count()

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn spending_never_passes_the_rate_by_more_than_what_was_saved() {
+    fn the_rate_is_exceeded_by_at_most_one_burst() {
         let limiter = RateLimiter::new(1_000_000);
         let start = BootTime(5_000_000_000);
         let mut now = start;
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_near_by_gets_short_answers_and_one_far_away_still_most_of_the_rate() {
+    fn the_response_size_grows_with_the_round_trip_time() {
         let read = |round_trip: Duration| {
             let (limiter, start) = (RateLimiter::new(20_000_000), BootTime(5_000_000_000));
             let (mut now, mut answer) = (start, 0);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_the_bytes_of_one_who_has_gone() {
+    fn a_cancelled_request_does_not_delay_later_ones() {
         let limiter = RateLimiter::new(1_000);
         let now = BootTime(1_000_000_000);
         let first = limiter.request(now, 1_000);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_goes_sooner_when_the_rate_rises_and_in_turn() {
+    fn raising_the_rate_shortens_the_wait_of_queued_requests() {
         let limiter = RateLimiter::new(1_000);
         let now = BootTime(1_000_000_000);
         let (first, second) = (limiter.request(now, 10_000), limiter.request(now, 10_000));

@@ -25,7 +25,7 @@ pub(super) struct ReaderId(u64);
 pub struct BatchRead {
     /// The batches.
     pub buffers: Vec<Bytes>,
-    /// Bytes in them.
+    /// Their total size in bytes.
     pub length: usize,
     /// The offset after the last batch.
     pub next: Offset,
@@ -51,7 +51,7 @@ impl From<usize> for ReadLimit {
     }
 }
 
-/// What a reader needs before it can go on.
+/// What a reader needs before it can continue.
 #[derive(Debug)]
 pub(super) enum Need {
     /// The segment that holds this offset.
@@ -91,7 +91,7 @@ struct Reader {
     plan: VecDeque<PlannedBlock>,
     /// The segment after the last planned block.
     next_segment: Option<Arc<SegmentView>>,
-    /// How often it had to wait for a block. Its first fetch does not count: that may be the only one.
+    /// How often the reader had to wait for a block. Its first fetch does not count, because it may be the only one.
     misses: u32,
     /// A read-ahead job is queued.
     queued: bool,
@@ -150,7 +150,7 @@ impl Readers {
         self.readers.len()
     }
 
-    /// Those that stopped here, the oldest first.
+    /// The readers parked at this offset, oldest first.
     fn parked_at(&self, group: GroupId, offset: Offset) -> Range<'_, (GroupId, Offset, ReaderId)> {
         self.parked.range((group, offset, ReaderId(0))..=(group, offset, ReaderId(u64::MAX)))
     }
@@ -174,7 +174,7 @@ impl Readers {
         Some((found, wants_read_ahead.then_some(entry.2)))
     }
 
-    /// The block that the reader that stopped here needs next, if that is known.
+    /// The next block of the reader parked at this offset, if known.
     pub fn next_block(&self, group: GroupId, offset: Offset) -> Option<BlockId> {
         Some(self.readers.get(&self.first_parked_at(group, offset)?.2)?.plan.front()?.id)
     }
@@ -188,7 +188,7 @@ impl Readers {
         self.create(group, now)
     }
 
-    /// A new reader.
+    /// Creates a reader. The caller must park or remove it.
     pub fn create(&mut self, group: GroupId, now: BootTime) -> ReaderId {
         self.last_id += 1;
         let id = ReaderId(self.last_id);
@@ -229,7 +229,7 @@ impl Readers {
         }
     }
 
-    /// Forgets those that have not been seen since `before`.
+    /// Removes the parked readers that have not fetched since `before`.
     pub fn remove_idle(&mut self, before: BootTime) {
         let idle =
             |(_, _, id): &&(GroupId, Offset, ReaderId)| self.readers.get(id).is_some_and(|r| r.last_seen < before);
@@ -302,7 +302,7 @@ impl Readers {
         }
     }
 
-    /// It has read its block to the end.
+    /// Moves the reader past its current block.
     fn advance(&mut self, id: ReaderId) {
         let Some(reader) = self.readers.get_mut(&id) else { return };
         let Some(passed) = reader.plan.pop_front() else { return };
@@ -315,7 +315,7 @@ impl Readers {
         self.cache.unwatch(passed.id, passed.claimed);
     }
 
-    /// What it waits for at `offset`.
+    /// What the reader needs to continue at `offset`. After [`Need::Block`], the caller must call [`Self::loaded`].
     pub fn need(&mut self, id: ReaderId, offset: Offset) -> Need {
         self.claim_first(id);
         match self.readers.get(&id).and_then(|reader| reader.plan.front()) {
@@ -325,7 +325,7 @@ impl Readers {
         }
     }
 
-    /// It had to wait.
+    /// Records that the reader had to wait for a block, which doubles its read-ahead.
     pub fn record_miss(&mut self, id: ReaderId) {
         if let Some(reader) = self.readers.get_mut(&id) {
             reader.misses = reader.misses.saturating_add(1);
@@ -340,7 +340,7 @@ impl Readers {
         Some((reader.group, need?))
     }
 
-    /// Nothing more is read ahead for it until it comes again.
+    /// Stops the reader's read-ahead until its next fetch.
     pub fn stop_read_ahead(&mut self, id: ReaderId) {
         if let Some(reader) = self.readers.get_mut(&id) {
             reader.queued = false;
@@ -348,7 +348,7 @@ impl Readers {
     }
 
     fn plan_read_ahead(&mut self, id: ReaderId) -> Option<Need> {
-        // It has read everything that was there: its next block comes first.
+        // If the reader has used up its cached blocks, load its current block first.
         let reader = self.readers.get(&id).filter(|reader| reader.read_ahead_limit() > 0)?;
         let first = reader.plan.front()?.clone();
         let missing = !self.cache.contains(first.id) && self.cache.has_free(first.id.length());

@@ -1,5 +1,4 @@
-//! Catch-up reads over a real storage: every record once, whoever reads how fast; nothing wrong, whatever happens to
-//! the files.
+//! Catch-up reads over real storage. Readers at any speed get every record once, and never get damaged data.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
@@ -20,7 +19,7 @@ const GROUP: GroupId = GroupId(9);
 const BATCH: usize = 100_000;
 const MIB: u64 = 1 << 20;
 
-/// `count` entries of one batch with one record each; its bytes are made of its offset.
+/// `count` entries, each with one batch of one record. The body repeats the record's offset.
 fn entries(count: u64) -> Vec<AppliedEntry> {
     let entry = |n: u64| AppliedEntry {
         index: LogIndex(6 + n),
@@ -61,7 +60,7 @@ fn catch_up(disk: &Disk, cache_bytes: u64) -> CatchUpReader {
     CatchUpReader::start(disk.storage.clone(), Arc::new(SystemClock), &bounds).unwrap()
 }
 
-/// Reads to the end and checks every byte; yields the offset there.
+/// Reads to the end of the log, checks every byte, and returns the end offset.
 async fn read_to_end(reads: &CatchUpReader, from: u64, max: usize) -> u64 {
     let mut at = from;
     while let Some(found) = reads.read(GROUP, Offset(at), max.into()).await.unwrap() {
@@ -77,7 +76,7 @@ async fn read_to_end(reads: &CatchUpReader, from: u64, max: usize) -> u64 {
 }
 
 #[tokio::test]
-async fn readers_at_any_place_with_answers_of_any_size_get_every_record_once_with_much_or_little_memory() {
+async fn every_reader_gets_every_record_once_at_any_cache_size() {
     let disk = disk(120, 3 << 20);
     for cache_bytes in [0, 2 << 20, 64 << 20] {
         let reads = catch_up(&disk, cache_bytes);
@@ -88,9 +87,9 @@ async fn readers_at_any_place_with_answers_of_any_size_get_every_record_once_wit
     }
 }
 
-/// First from the disk, then from the page cache.
+/// Reads first from the disk, then from the page cache.
 #[tokio::test]
-async fn every_block_counts_for_the_disk_rate_and_damage_in_the_page_cache_is_never_served() {
+async fn page_cache_reads_are_rate_limited_and_verified_too() {
     let disk = disk(120, 3 << 20);
     let reads = catch_up(&disk, 64 << 20);
     disk.storage.segment(GROUP, Offset(119)).unwrap();
@@ -116,7 +115,7 @@ async fn every_block_counts_for_the_disk_rate_and_damage_in_the_page_cache_is_ne
     assert!(at <= Offset(20) && matches!(error, StorageError::Corrupt { .. }), "{at}: {error}");
 }
 
-/// The system has nothing of these in memory afterwards, if it keeps them on a disk.
+/// Evicts these files from the page cache, if they are on a disk.
 fn drop_page_cache(files: &[PathBuf]) {
     for file in files.iter().map(|path| std::fs::File::open(path).unwrap()) {
         file.sync_all().unwrap();
@@ -124,7 +123,7 @@ fn drop_page_cache(files: &[PathBuf]) {
     }
 }
 
-/// Has the system hold all of these in memory: how many bytes came from the disk.
+/// Loads these files into the page cache. Returns the bytes that came from the disk.
 fn load_page_cache(files: &[PathBuf]) -> u64 {
     let before = disk_read_bytes();
     files.iter().for_each(|path| drop(std::fs::read(path).unwrap()));
@@ -137,7 +136,7 @@ async fn a_backlog_from_the_disk_does_not_stay_in_the_page_cache() {
     disk.storage.segment(GROUP, Offset(399)).unwrap();
     let files = segments(&disk.partitions);
     drop_page_cache(&files);
-    // Nothing, where files have no disk.
+    // Zero if the files are on a memory file system.
     let all = load_page_cache(&files);
     drop_page_cache(&files);
     assert_eq!(read_to_end(&catch_up(&disk, 64 << 20), 0, 1 << 20).await, 400);
@@ -146,7 +145,7 @@ async fn a_backlog_from_the_disk_does_not_stay_in_the_page_cache() {
 }
 
 #[test]
-fn a_segment_is_shared_while_another_reader_stands_in_it() {
+fn a_segment_is_shared_while_another_reader_is_in_it() {
     let (disk, mut readers) = (disk(60, 3 << 20), Readers::new(0));
     let [one, other, far] = [5, 20, 50].map(|offset| {
         let segment = Arc::new(disk.storage.segment(GROUP, Offset(offset)).unwrap().unwrap());
@@ -168,7 +167,7 @@ fn segments(partitions: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn damage_is_never_served_and_ends_every_reader_of_the_partition_also_those_with_blocks_in_memory() {
+async fn damage_fails_all_readers_of_the_partition_even_with_cached_blocks() {
     let disk = disk(60, 64 << 20);
     let reads = catch_up(&disk, 64 << 20);
     let first = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
@@ -180,11 +179,11 @@ async fn damage_is_never_served_and_ends_every_reader_of_the_partition_also_thos
     let damaged = reads.read(GROUP, Offset(59), BATCH.into()).await.unwrap_err();
     assert!(matches!(damaged, StorageError::Corrupt { .. }), "{damaged}");
     let other = reads.read(GROUP, first.next, BATCH.into()).await.unwrap_err();
-    assert!(matches!(other, StorageError::Corrupt { .. }), "its block was in memory: {other}");
+    assert!(matches!(other, StorageError::Corrupt { .. }), "even a cached block is refused: {other}");
 }
 
 #[tokio::test]
-async fn a_partition_that_is_removed_while_it_is_read_has_a_typed_answer() {
+async fn reading_a_removed_partition_fails_with_unknown_group() {
     let disk = disk(60, 2 << 20);
     let reads = catch_up(&disk, 64 << 20);
     let mut at = Offset(0);
@@ -192,7 +191,7 @@ async fn a_partition_that_is_removed_while_it_is_read_has_a_typed_answer() {
         at = reads.read(GROUP, at, BATCH.into()).await.unwrap().unwrap().next;
     }
     disk.storage.remove(GROUP);
-    // Until the storage comes to it, what is read is right.
+    // Reads succeed until the storage thread has executed the removal.
     let error = loop {
         match reads.read(GROUP, at, BATCH.into()).await {
             Ok(found) => at = found.map_or(Offset(0), |found| found.next),
@@ -202,7 +201,7 @@ async fn a_partition_that_is_removed_while_it_is_read_has_a_typed_answer() {
     assert!(matches!(error, StorageError::UnknownGroup(9)), "{error}");
 }
 
-/// Does what the threads do, on this one. Yields the block read.
+/// Loads a block as a reader thread would, and returns it.
 fn load(readers: &mut Readers, need: Need, ahead: bool) -> Arc<crate::storage::Block> {
     let Need::Block(segment, id) = need else { panic!("{need:?}") };
     let block = Arc::new(segment.read(id, &BufferPool::default()).unwrap());
@@ -210,7 +209,7 @@ fn load(readers: &mut Readers, need: Need, ahead: bool) -> Arc<crate::storage::B
     block
 }
 
-/// Everything that is to be read ahead for a reader now, in bytes.
+/// Performs all pending read-ahead for a reader, and returns the bytes that it added to the cache.
 fn load_ahead(readers: &mut Readers, id: super::readers::ReaderId) -> u64 {
     let before = readers.cached_bytes();
     while let Some((_, need)) = readers.next_read_ahead(id) {
@@ -220,14 +219,14 @@ fn load_ahead(readers: &mut Readers, id: super::readers::ReaderId) -> u64 {
 }
 
 #[test]
-fn read_ahead_begins_with_a_block_doubles_when_the_reader_waits_and_takes_free_space_only() {
+fn read_ahead_doubles_on_misses_and_uses_only_free_space() {
     let disk = disk(400, 64 << 20);
     let segment: Arc<SegmentView> = Arc::new(disk.storage.segment(GROUP, Offset(0)).unwrap().unwrap());
     let mut readers = Readers::new(16 * MIB);
     let (mut at, now) = (Offset(0), BootTime(1));
     let mut windows = Vec::new();
     for _ in 0..7 {
-        // A reader that is always a little faster: it comes when all that was read ahead is used up.
+        // This reader is slightly faster than the disk, so it always uses up its read-ahead.
         while let Some((found, _)) = readers.read_cached(GROUP, at, (1 << 20).into(), now) {
             at = found.next;
         }
@@ -251,14 +250,14 @@ fn read_ahead_begins_with_a_block_doubles_when_the_reader_waits_and_takes_free_s
     let slow = readers.resume_or_create(GROUP, Offset(1), now);
     readers.seek(slow, &segment, Offset(1));
     (0..9).for_each(|_| readers.record_miss(slow));
-    assert!(load_ahead(&mut readers, slow) <= MIB, "no free space, nothing ahead");
+    assert!(load_ahead(&mut readers, slow) <= MIB, "no read-ahead without free space");
     readers.remove_idle(BootTime(2));
     readers.remove(slow);
-    assert_eq!((readers.count(), readers.cached_bytes()), (0, 0), "whoever is gone leaves nothing");
+    assert_eq!((readers.count(), readers.cached_bytes()), (0, 0), "removed readers leave nothing cached");
 }
 
 #[test]
-fn a_reader_holds_32_mib_ahead_at_most_and_less_than_two_without_read_ahead() {
+fn read_ahead_is_capped_at_32_mib() {
     let disk = disk(450, 64 << 20);
     let segment: Arc<SegmentView> = Arc::new(disk.storage.segment(GROUP, Offset(0)).unwrap().unwrap());
     let mut readers = Readers::new(256 * MIB);
@@ -272,9 +271,9 @@ fn a_reader_holds_32_mib_ahead_at_most_and_less_than_two_without_read_ahead() {
     assert!(ahead.abs_diff(32 * MIB) <= BATCH as u64 * 2, "{ahead}: whole blocks");
 }
 
-/// A busy partition's entries, and so its blocks, are too long for the cache to hold one for each reader.
+/// A busy partition has large entries and so large blocks. The cache cannot hold one for each reader.
 #[test]
-fn more_readers_than_blocks_fit_into_memory_evict_nothing_however_little_room_answers_have() {
+fn readers_of_whole_blocks_evict_nothing_from_a_small_cache() {
     const READERS: u64 = 24;
     const EACH: u64 = 20;
     let disk = disk(0, 64 << 20);
@@ -296,7 +295,7 @@ fn more_readers_than_blocks_fit_into_memory_evict_nothing_however_little_room_an
                     let block = load(&mut readers, need, false);
                     readers.read(*id, *at, max, Some(block))
                 });
-                *at = found.expect("its block is at hand").next;
+                *at = found.expect("the block was just loaded").next;
                 load_ahead(&mut readers, *id);
             }
         }
@@ -305,10 +304,10 @@ fn more_readers_than_blocks_fit_into_memory_evict_nothing_however_little_room_an
     };
     assert_eq!(evicted(ReadLimit { requested: 1 << 20, reserved: 64 << 10 }), 0);
     assert_eq!(evicted(800_000.into()), 0);
-    assert!(evicted(BATCH.into()) > 0, "who asks for less than a block needs memory for the rest of it");
+    assert!(evicted(BATCH.into()) > 0, "a reader that asks for part of a block keeps it cached");
 }
 
-/// Whatever a fast one reads lies on the way of a slow one.
+/// Every block that a fast reader reads is still ahead of a slow one.
 #[test]
 fn readers_that_overtake_each_other_evict_nothing() {
     const END: u64 = 300;
@@ -326,19 +325,19 @@ fn readers_that_overtake_each_other_evict_nothing() {
                 let block = load(&mut readers, need, false);
                 readers.read(*id, *at, max, Some(block))
             });
-            *at = found.expect("its block is at hand").next;
+            *at = found.expect("the block was just loaded").next;
             fullest = fullest.max(readers.cached_bytes());
             while let Some((_, need @ Need::Block(..))) = readers.next_read_ahead(*id) {
                 load(&mut readers, need, true);
             }
         }
     }
-    assert!(fullest > MIB - BATCH as u64, "what they left for each other filled the memory: {fullest}");
+    assert!(fullest > MIB - BATCH as u64, "unclaimed blocks filled the cache: {fullest}");
     assert_eq!(readers.evicted_bytes(), 0);
 }
 
 #[tokio::test]
-async fn an_answer_that_is_dropped_or_cut_short_leaves_no_reader_behind() {
+async fn a_dropped_or_truncated_response_removes_its_reader() {
     let disk = disk(20, 64 << 20);
     let bounds = CatchUpSettings { threads: 1, cache_bytes: 64 << 20, bytes_per_second: u64::MAX };
     let reads = CatchUpReader::start(disk.storage.clone(), Arc::new(SystemClock), &bounds).unwrap();
@@ -349,14 +348,14 @@ async fn an_answer_that_is_dropped_or_cut_short_leaves_no_reader_behind() {
             Some(next) => unsent.confirm(next),
             None => drop(unsent),
         }
-        // The one thread has done what it was told before.
+        // This read returns only after the single thread has handled the withdrawal.
         reads.read_one(GROUP, Offset(9)).await.unwrap();
         assert_eq!(reads.readers(), readers, "{goes_on:?}");
     }
 }
 
 #[tokio::test]
-async fn an_answer_waits_for_its_turn_in_the_budget() {
+async fn a_response_waits_for_the_rate_limit() {
     let disk = disk(20, 64 << 20);
     let bounds = CatchUpSettings { threads: 1, cache_bytes: 64 << 20, bytes_per_second: u64::MAX };
     let clock = Arc::new(ManualClock::new(BootTime(1_000_000_000), LogTime(0)));
@@ -366,16 +365,16 @@ async fn an_answer_waits_for_its_turn_in_the_budget() {
     assert_eq!(reads.bytes_returned(), BATCH as u64);
     let second = reads.read(GROUP, first.next, BATCH.into());
     tokio::pin!(second);
-    // The clock stands still: its turn does not come.
+    // The clock is stopped, so the rate limiter grants nothing.
     let early = tokio::time::timeout(Duration::from_millis(50), second.as_mut()).await;
     assert!(early.is_err());
-    // The disk's budget, then the network's.
+    // Long enough for the disk's rate limit and then the network's.
     clock.advance(Duration::from_secs(3));
     assert_eq!(second.await.unwrap().unwrap().next, Offset(2));
 }
 
 #[tokio::test]
-async fn a_question_about_one_record_waits_behind_no_reader() {
+async fn a_single_record_lookup_bypasses_the_rate_limit() {
     let disk = disk(20, 64 << 20);
     let reads = catch_up(&disk, 64 << 20);
     reads.set_rate(SystemClock.now(), 1);

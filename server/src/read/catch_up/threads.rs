@@ -42,7 +42,7 @@ enum Job {
 #[derive(Default)]
 struct Jobs {
     requests: VecDeque<ReadRequest>,
-    /// Each reader once at most.
+    /// Readers that need read-ahead. Each is queued at most once.
     ahead: VecDeque<ReaderId>,
     /// End offsets of responses that were not sent. They are handled first, so the list stays short.
     withdrawn: Vec<(GroupId, Offset)>,
@@ -61,7 +61,7 @@ pub(super) struct CatchUpMetrics {
     readers: Gauge,
 }
 
-/// What the threads and the services share.
+/// The state shared by the reader threads and the client threads.
 pub(super) struct Shared {
     readers: Mutex<Readers>,
     loaded: Condvar,
@@ -116,7 +116,7 @@ impl Shared {
         Some(found)
     }
 
-    /// Length of the block that a read would begin with, if that is known. It never waits for the threads, either.
+    /// The length of the first block that a read would return, if known. Never waits for the lock.
     pub fn next_block(&self, group: GroupId, offset: Offset) -> Option<u64> {
         Some(self.readers.try_lock().ok()?.next_block(group, offset)?.length())
     }
@@ -159,7 +159,7 @@ impl Shared {
             match job {
                 Job::Read(request) => {
                     let found = self.serve(&request);
-                    // The caller may have given up.
+                    // The caller may have gone away.
                     if let (Err(Ok(Some(found))), false) = (request.reply.send(found), request.one_off) {
                         self.withdraw(request.group, found.next);
                     }
@@ -170,14 +170,14 @@ impl Shared {
         }
     }
 
-    /// `None`: stop.
+    /// Waits for the next job. Returns `None` when the thread should stop.
     fn next_job(&self) -> Option<Job> {
         let mut jobs = self.jobs();
         loop {
             if jobs.stop {
                 return None;
             }
-            // Also while there is always work: readers come and go.
+            // Sweep under constant load too, because readers come and go.
             let now = self.clock.now();
             if now >= jobs.sweep_at {
                 jobs.sweep_at = now + SWEEP_INTERVAL;
@@ -227,7 +227,7 @@ impl Shared {
         found
     }
 
-    /// The reader will be back for `next`.
+    /// Parks the reader at `next`, and queues its read-ahead.
     fn park(&self, mut readers: MutexGuard<'_, Readers>, id: ReaderId, next: Offset) {
         let wants_read_ahead = readers.park(id, next, self.clock.now());
         self.metrics.evicted.absolute(readers.evicted_bytes());
@@ -237,7 +237,7 @@ impl Shared {
         self.read_ahead(wants_read_ahead.then_some(id));
     }
 
-    /// Reads what the demand needs, and answers it from that.
+    /// Loads the segment and the block that a request needs, and serves the request from them.
     fn find(&self, id: ReaderId, request: &ReadRequest) -> Result<Option<BatchRead>, StorageError> {
         let (mut loaded_block, mut waited) = (None, false);
         let mut readers = self.readers();
@@ -251,8 +251,7 @@ impl Shared {
             let need = readers.need(id, request.offset);
             if !std::mem::replace(&mut waited, true) {
                 self.metrics.misses.increment(1);
-                // A reader that the page cache keeps up with waits at the beginning of each segment, and needs no
-                // read-ahead.
+                // A segment lookup is not a miss. Every reader waits for one, even if the page cache keeps up with it.
                 if !matches!(need, Need::Segment(_)) {
                     readers.record_miss(id);
                 }

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_halves_down_to_the_minimum_while_publishing_is_behind_and_then_recovers() {
+    fn the_rate_halves_while_publishing_is_behind_and_then_recovers() {
         let mut node = Node::new(128);
         let rates = [2, 100, 300, 300, 300, 300, 2, 2, 2, 2].map(|ms| node.commit(ms).catch_up_rate / MIB);
         assert_eq!(rates, [128, 128, 64, 32, 16, 16, 32, 64, 128, 128]);
@@ -165,14 +165,14 @@ mod tests {
     }
 
     #[test]
-    fn the_back_off_starts_before_a_publish_is_refused_and_ends_with_hysteresis() {
+    fn the_back_off_precedes_load_shedding_and_ends_with_hysteresis() {
         let mut node = Node::new(128);
         let behind = [2, 100, 240, 260, 200, 130, 120, 240].map(|ms| node.commit(ms).publishing_behind);
         assert_eq!(behind, [false, false, false, true, true, true, false, false]);
     }
 
     #[test]
-    fn slow_flushes_count_on_a_node_that_only_follows_and_snapshots_back_off_first() {
+    fn slow_flushes_throttle_a_follower_and_snapshots_back_off_first() {
         let mut node = Node::new(128);
         assert_eq!(node.sample().snapshot_rate(), u64::MAX);
         node.load.flushes.add(Duration::from_millis(300));

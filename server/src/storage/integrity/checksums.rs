@@ -15,7 +15,7 @@ use crate::storage::file;
 use crate::storage::keys::runs;
 use crate::storage::segment::frame::{self, HEADER_LEN};
 
-/// A pause is slept in pieces of this length at most, so that the pace is even.
+/// Sleep after this many bytes, so that the rate stays even.
 const SLEEP_EVERY_BYTES: u64 = 1 << 20;
 
 /// Limits a reading thread's rate by sleeping.
@@ -29,13 +29,13 @@ impl ReadPacer {
         Self { bytes_per_second: bytes_per_second.max(1), unslept_bytes: 0 }
     }
 
-    /// So much was read by the scrub.
+    /// Like [`Self::on_read`], and also counts the bytes in the scrub's metric.
     pub(crate) fn on_scrubbed(&mut self, bytes: u64) {
         metrics::counter!("quorate_scrub_bytes_total").increment(bytes);
         self.on_read(bytes);
     }
 
-    /// So much was read.
+    /// Accounts for `bytes`, and sleeps if necessary.
     pub(crate) fn on_read(&mut self, bytes: u64) {
         self.unslept_bytes += bytes;
         if self.unslept_bytes >= SLEEP_EVERY_BYTES.min(self.bytes_per_second) {
@@ -53,15 +53,15 @@ pub(crate) fn drop_page_cache(path: &Path) {
     }
 }
 
-/// Tests the first `length` bytes of a segment or key run. A file that is not there (any more) was replaced.
+/// Verifies the first `length` bytes of a segment or key run. A missing file is not an error: it has been replaced.
 ///
 /// # Errors
-/// [`StorageError::Corrupt`] names the place.
+/// [`StorageError::Corrupt`], with the position of the damage.
 pub(crate) fn verify(path: &Path, length: u64, on_read: &mut dyn FnMut(u64)) -> Result<(), StorageError> {
     let opened = match file::open_shared(path) {
         Ok(opened) => opened,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        // The next pass looks at it.
+        // The next pass will check the file.
         Err(error) if is_out_of_descriptors(&error) => return Ok(()),
         Err(error) => return Err(StorageError::unreadable(path, 0)(error)),
     };
@@ -96,7 +96,7 @@ fn verify_segment(opened: &File, path: &Path, length: u64, on_read: &mut dyn FnM
 }
 
 fn verify_run(opened: &File, path: &Path, length: u64, on_read: &mut dyn FnMut(u64)) -> Result<(), StorageError> {
-    // Closed at 8 MiB: read whole.
+    // Key run files are closed at 8 MiB, so one fits in memory.
     let mut bytes = vec![0; usize::try_from(length).unwrap_or(usize::MAX).saturating_sub(file::HEADER_LEN)];
     opened.read_exact_at(&mut bytes, file::HEADER_LEN as u64).map_err(StorageError::unreadable(path, 0))?;
     on_read(length);

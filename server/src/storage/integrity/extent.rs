@@ -16,10 +16,10 @@ use crate::storage::paths::{generation_dir, group_dir};
 use crate::storage::segment::frame;
 use crate::storage::segment::writer::Segment;
 
-/// Groups that have a folder.
+/// Lists the groups that have a folder.
 ///
 /// # Errors
-/// When the disk refuses.
+/// An I/O error.
 pub fn groups(partitions: &Path) -> Result<Vec<GroupId>, StorageError> {
     Ok(list(partitions)?.iter().filter_map(|folder| number_of(folder)).map(GroupId).collect())
 }
@@ -50,10 +50,10 @@ pub fn newest_index(
     Ok(Some(newest))
 }
 
-/// Any generation of a group's files holds an entry.
+/// Whether any generation of the group's files holds an entry.
 ///
 /// # Errors
-/// When the disk refuses.
+/// An I/O error.
 pub fn holds_entries(partitions: &Path, group: GroupId) -> Result<bool, StorageError> {
     for generation in list(&group_dir(partitions, group))?.into_iter().filter(|dir| number_of(dir).is_some()) {
         for path in segments(&generation)? {
@@ -73,7 +73,7 @@ fn begins_with_an_entry(segment: &Path) -> std::io::Result<bool> {
     let mut head = [0; frame::HEADER_LEN];
     match File::open(segment)?.read_exact_at(&mut head, FIRST_ENTRY) {
         Ok(()) => Ok(frame::decode_header(&head).is_ok()),
-        // Something stands where nobody can read it: a replica that had entries must not pass for a new one.
+        // Count unreadable data as an entry, so that a replica that had entries cannot pass for a new one.
         Err(error) => Ok(error.kind() != std::io::ErrorKind::UnexpectedEof),
     }
 }

@@ -1,8 +1,7 @@
-//! The scrub reads all stored data back in the background, at a limited rate, and verifies every checksum (protocol
-//! B6).
+//! The scrub reads all stored data back in the background at a limited rate, and verifies every checksum.
 //!
-//! Damage that shows twice quarantines the replica before a reader or a restart meets it. Damage in the WAL makes the
-//! node give up its leaders and marks the WAL as suspect (protocol B2).
+//! Damage that shows in two reads quarantines the replica before a reader or a restart finds it (protocol B6). Damage
+//! in the WAL makes the node's leaders step down, and marks the WAL as suspect (protocol B2).
 //!
 //! Only checkpointed data are read, because they never change. They are evicted from the page cache first.
 
@@ -22,17 +21,17 @@ use crate::storage::handle::StorageHandle;
 use crate::storage::paths::group_dir;
 use crate::storage::snapshot::parts::SnapshotFile;
 
-/// Name of the file that says that a group's files are damaged; it stays until they are replaced.
+/// The file that marks a group's files as damaged. It stays until they are replaced.
 const MARKER: &str = "DAMAGED";
-/// A node that is restarted every day is scrubbed all the same.
+/// The first pass starts this early, so that a node that restarts daily is still scrubbed.
 const FIRST_PASS_DELAY: Duration = Duration::from_secs(600);
 
-/// How the scrub goes.
+/// The settings of the scrub.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScrubSettings {
-    /// Where the write-ahead log lives.
+    /// The directory of the WAL.
     pub wal: PathBuf,
-    /// Bytes read in a second at most; 0 = no scrub.
+    /// The rate limit. 0 disables the scrub.
     pub bytes_per_second: u64,
     /// Pause between the end of a pass and the next.
     pub interval: Duration,
@@ -45,7 +44,7 @@ const MAX_REQUESTS: usize = 64;
 #[derive(Clone, Debug)]
 pub struct Scrubber(SyncSender<Request>);
 
-/// A group to read back, with its files; `None` stands for the files of its last checkpoint.
+/// A group to scrub, with its files. `None` selects the files of its last checkpoint.
 type Request = (GroupId, Option<Vec<SnapshotFile>>);
 
 impl Scrubber {
@@ -54,7 +53,7 @@ impl Scrubber {
         let _ = self.0.try_send((group, None));
     }
 
-    /// The same for everything that is flushed, which may be more than the last checkpoint covers.
+    /// Scrubs these flushed files as soon as possible. They may extend beyond the last checkpoint.
     pub fn request_flushed(&self, group: GroupId, flushed: &FlushedFiles) {
         let _ = self.0.try_send((group, Some(flushed.files())));
     }
@@ -104,7 +103,7 @@ pub fn start(
     std::thread::Builder::new().name("scrub".to_owned()).spawn(run).map(|_| Scrubber(requests))
 }
 
-/// The next group that somebody asks for; `None` when it is time for a pass.
+/// Waits for a request. Returns `None` when the next pass is due.
 fn next_request(inbox: &Receiver<Request>, next: Instant) -> Option<Request> {
     match inbox.recv_timeout(next.saturating_duration_since(Instant::now())) {
         Ok(request) => Some(request),
@@ -116,15 +115,15 @@ fn next_request(inbox: &Receiver<Request>, next: Instant) -> Option<Request> {
     }
 }
 
-/// False once the storage has stopped.
+/// Serves one request. Returns false if the storage has stopped.
 fn serve(storage: &StorageHandle, (group, files): Request, pacer: &mut ReadPacer) -> bool {
     let Some(files) = files else { return pass(storage, Some(group), pacer, &|_| {}) };
     files.iter().for_each(|file| scrub(storage, group, file, pacer));
     true
 }
 
-/// Reads back the files of all groups, or of one; `between` is called from one file to the next. False once the storage
-/// has stopped.
+/// Scrubs the files of all groups, or of one, and calls `between` before each file. Returns false if the storage has
+/// stopped.
 fn pass(
     storage: &StorageHandle,
     only: Option<GroupId>,
@@ -149,16 +148,18 @@ fn scrub(storage: &StorageHandle, group: GroupId, file: &SnapshotFile, pacer: &m
     let Err(first) = check() else { return };
     // A single failure may be caused by memory or the bus, so read again.
     match check() {
-        Ok(()) => tracing::warn!(%group, error = %first, "scrub: read badly once, well the second time"),
+        Ok(()) => {
+            tracing::warn!(%group, error = %first, "scrub: a file failed verification once, but passed on the second read")
+        }
         Err(error) => {
-            tracing::error!(%group, %error, "scrub: damaged");
+            tracing::error!(%group, %error, "scrub: a file is damaged");
             metrics::counter!("quorate_scrub_damaged_total").increment(1);
             storage.report_damage(group, error.to_string());
         }
     }
 }
 
-/// The whole log; what is being written meanwhile is looked at in the next pass.
+/// Scrubs all WAL files. Data that is written meanwhile is checked in the next pass.
 fn scrub_log(wal: &Path, pacer: &mut ReadPacer) -> Option<LogDamage> {
     let files = log_files(wal).unwrap_or_default();
     for (at, file) in files.iter().enumerate() {
@@ -189,11 +190,11 @@ pub(crate) fn mark_damaged(partitions: &Path, group: GroupId, what: &str) {
     let path = marker(partitions, group);
     let written = std::fs::write(&path, what).and_then(|()| File::open(&path)?.sync_all());
     if let Err(error) = written {
-        tracing::error!(%group, %error, "that its files are damaged could not be noted");
+        tracing::error!(%group, %error, "cannot write the marker of damaged files");
     }
 }
 
-/// What an earlier scrub found.
+/// The damage that was recorded for the group earlier, if any.
 pub fn damage_marker(partitions: &Path, group: GroupId) -> Option<String> {
     std::fs::read_to_string(marker(partitions, group)).ok()
 }

@@ -1,9 +1,9 @@
 //! Reads a partition's segments back and recomputes its digest chain (`docs/reference/formats.md`).
 //!
 //! ```text
-//!   segment ─ begins with the digest that the machine had there      an anchor: damage before it hides nothing behind it
-//!   entry   ─ checksums, offsets without a gap, each batch chained   ► a digest now and then, to compare with other replicas
-//!   end     ─ the digest that the machine has at this offset
+//!   segment start   the state machine's digest at this offset: an anchor, so earlier damage hides nothing after it
+//!   each entry      check the checksums and offsets, and chain each batch; report a digest at intervals
+//!   end             compare with the state machine's digest at this offset
 //! ```
 //! A replica thus learns whether its disk holds what it applied, even where every checksum matches. Comparing digests
 //! at equal offsets shows whether the other replicas applied the same. The page cache is bypassed, and nothing is
@@ -35,18 +35,18 @@ use crate::storage::snapshot::parts::SnapshotFile;
 pub struct FlushedFiles {
     pub(crate) dir: PathBuf,
     pub(crate) segments: Vec<StoredSegment>,
-    /// Files of idempotency keys.
+    /// The key run files.
     pub(crate) runs: Vec<FileLength>,
     /// Offset after the last record.
     pub next: Offset,
-    /// The digest chain there, as the state machine computed it; `None`: nothing says it.
+    /// The digest at `next`, as the state machine computed it. `None` if unknown.
     pub digest: Option<Digest>,
 }
 
 /// The range to verify, and how often to report a digest.
 #[derive(Clone, Copy, Debug)]
 pub struct VerifyRange {
-    /// First offset of interest: reading begins with the segment that holds it.
+    /// The first offset. Reading starts at the beginning of the segment that holds it.
     pub from: Offset,
     /// Offset after the last one.
     pub to: Offset,
@@ -54,7 +54,7 @@ pub struct VerifyRange {
     pub digest_interval: u64,
 }
 
-/// The digest chain at an end of a batch, computed from what the disk has.
+/// The digest at the end of a batch, computed from the data on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DigestPoint {
     /// Offset after the batch.
@@ -63,16 +63,16 @@ pub struct DigestPoint {
     pub digest: Digest,
 }
 
-/// The disk does not have what was stored.
+/// A range of records that is damaged or missing on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// First offset that it may concern.
+    /// The first offset that may be affected.
     pub from: Offset,
     /// Offset after the last one.
     pub to: Offset,
     /// What was found, and in which file.
     pub what: String,
-    /// The file is not there: it was deleted, unless it should have been kept.
+    /// The file does not exist. That is expected if retention has deleted it.
     pub missing: bool,
 }
 
@@ -81,17 +81,17 @@ pub struct Fault {
 pub enum Finding {
     /// A digest to compare.
     Digest(DigestPoint),
-    /// Something is wrong.
+    /// A damaged or missing range.
     Fault(Fault),
     /// This many more bytes were read. The receiver may block, to limit the rate.
     Progress(u64),
 }
 
-/// Takes what is found; `Break` ends the reading.
+/// Receives the findings. `Break` cancels the verification.
 type Report<'a> = dyn FnMut(Finding) -> ControlFlow<()> + 'a;
 
 impl FlushedFiles {
-    /// What a checkpoint names, below the folder of its group.
+    /// The files that a checkpoint lists, in the folder of its group.
     #[must_use]
     pub fn from_checkpoint(group_dir: &Path, checkpoint: &Checkpoint) -> Self {
         Self {
@@ -136,7 +136,7 @@ impl FlushedFiles {
         self.dir == other.dir
     }
 
-    /// Bytes that this reading takes.
+    /// The bytes that [`Self::verify`] reads for this range.
     #[must_use]
     pub fn bytes(&self, range: &VerifyRange) -> u64 {
         let concerned = self.ends().filter(|(segment, end)| range.overlaps(Offset(segment.id), *end));
@@ -188,9 +188,9 @@ impl VerifyRange {
 struct Verifier<'a, 'b> {
     range: VerifyRange,
     report: &'a mut Report<'b>,
-    /// Over everything since the last anchor; `None` behind damage.
+    /// The running digest since the last anchor. `None` after damage.
     chain: Option<Digest>,
-    /// Where that anchor was.
+    /// The offset of the last anchor.
     since: Offset,
 }
 
@@ -200,11 +200,11 @@ impl Verifier<'_, '_> {
         (self.report)(Finding::Fault(Fault { from, to, what, missing: false }))
     }
 
-    /// The state machine had this digest at `offset`: what was read up to here must lead to it.
+    /// Compares the running digest with the state machine's digest at `offset`, and continues from the latter.
     fn anchor(&mut self, offset: Offset, known: Option<Digest>) -> ControlFlow<()> {
         if let (Some(found), Some(known)) = (self.chain, known) {
             if found != known {
-                let what = "these are not the records that were applied here: their digest is another one";
+                let what = "the stored records differ from those that were applied: their digest does not match";
                 self.fault(self.since, offset, what.to_owned())?;
             }
         }
@@ -247,7 +247,7 @@ impl Verifier<'_, '_> {
                 Err(what) => return self.fault(next, end, describe(&path, position, &what)),
             };
             if header.base != next.get() {
-                let what = format!("an entry of offset {} stands where {next} was due", header.base);
+                let what = format!("an entry starts at offset {}, expected {next}", header.base);
                 self.fault(next, Offset(header.end), describe(&path, position, &what))?;
             }
             index.add(Offset(header.base), header.time, position);
@@ -260,14 +260,14 @@ impl Verifier<'_, '_> {
         if next != end {
             self.fault(next, end, describe(&path, position, "the segment ends too early"))?;
         }
-        // One that does not fit its segment is rebuilt; one that does is believed.
+        // An index that does not match the segment's length is rebuilt. One that matches is trusted, so check it.
         if Index::load(&index_path(&path), segment.length).is_some_and(|stored| stored != index) {
-            return self.fault(base, end, format!("{} leads to wrong places", index_path(&path).display()));
+            return self.fault(base, end, format!("{} points to wrong positions", index_path(&path).display()));
         }
         ControlFlow::Continue(())
     }
 
-    /// Tests an entry and chains its batches.
+    /// Verifies an entry, and adds its batches to the running digest.
     fn entry(&mut self, opened: &File, position: u64, header: &Header) -> ControlFlow<(), Result<(), String>> {
         let mut body = vec![0; header.body as usize];
         if let Err(error) = opened.read_exact_at(&mut body, position + HEADER_LEN as u64) {
@@ -281,7 +281,7 @@ impl Verifier<'_, '_> {
         let (mut at, mut before) = (rows.len() * ROW_LEN, Offset(header.base));
         for row in rows {
             if row.base != before.get() || row.end <= row.base {
-                return ControlFlow::Continue(Err(format!("a batch of offset {} stands at {before}", row.base)));
+                return ControlFlow::Continue(Err(format!("a batch starts at offset {}, expected {before}", row.base)));
             }
             let batch = &body[at..at + row.length as usize];
             self.chain = self.chain.map(|digest| digest.chain(batch, &[]));
@@ -293,12 +293,12 @@ impl Verifier<'_, '_> {
     }
 }
 
-/// What is wrong with it, and whether it is missing.
+/// Opens a segment. The error has a description, and whether the file is missing.
 fn open(path: &Path) -> Result<File, (String, bool)> {
     let describe_error =
         |error: io::Error| (format!("{}: {error}", path.display()), error.kind() == io::ErrorKind::NotFound);
     let opened = file::open_shared(path).map_err(describe_error)?;
-    // Best effort: where it is not possible, memory is tested.
+    // Best effort. If the eviction fails, the page cache is verified instead of the disk.
     let _ = fadvise(&opened, 0, None, Advice::DontNeed);
     file::check_header(&opened, path, FileKind::Segment).map_err(|error| (error.to_string(), false))?;
     Ok(opened)

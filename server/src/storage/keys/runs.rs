@@ -29,7 +29,7 @@ const FRAME_HEADER_LEN: usize = 8;
 pub(crate) struct KeyRuns {
     dir: PathBuf,
     files: Vec<FileLength>,
-    /// Raft index of the first run of each file; `None`: it has none, or nobody can tell.
+    /// The Raft index of each file's first run. `None` if the file is empty or that run cannot be parsed.
     first_indexes: Vec<Option<LogIndex>>,
     open: Option<File>,
     dirty: bool,
@@ -44,7 +44,8 @@ impl KeyRuns {
         Self { dir: dir.to_owned(), files: Vec::new(), first_indexes: Vec::new(), open: None, dirty: false }
     }
 
-    /// Opens the runs of a checkpoint and reads those after `covered`, perhaps some before; later bytes are cut off.
+    /// Opens a checkpoint's files, and truncates them to their flushed lengths. Also returns the runs after `covered`,
+    /// possibly with some earlier ones.
     pub fn open(dir: &Path, files: &[FileLength], covered: LogIndex) -> Result<(Self, Vec<Bytes>), StorageError> {
         let mut runs = Self { files: files.to_vec(), ..Self::empty(dir) };
         for run in files {
@@ -53,7 +54,7 @@ impl KeyRuns {
             let file = opened.map_err(StorageError::io("cannot open", &path))?;
             let length = file.metadata().map_err(StorageError::io("cannot examine", &path))?.len();
             if length < run.length {
-                let what = format!("{} bytes were flushed, {length} are there", run.length);
+                let what = format!("{} bytes were flushed, but the file has {length}", run.length);
                 return Err(StorageError::corrupt(&path, length, what));
             }
             file::check_header(&file, &path, FileKind::KeyRun)?;
@@ -63,7 +64,7 @@ impl KeyRuns {
             runs.first_indexes.push(first(&file, &path, run.length)?);
             runs.open = Some(file);
         }
-        // What stands in a file ends where the next one begins.
+        // A file's runs end where the next file's runs begin.
         let old = |next: &&Option<LogIndex>| next.is_some_and(|next| next <= covered.next());
         let covered = runs.first_indexes.iter().skip(1).take_while(old).count();
         let mut all = Vec::new();
@@ -90,7 +91,7 @@ impl KeyRuns {
         if self.open.is_none() || self.files.last().is_none_or(|f| f.length >= MAX_FILE_BYTES) {
             self.roll()?;
         }
-        let run = self.files.last_mut().expect("roll made one");
+        let run = self.files.last_mut().expect("roll created a file");
         let file = self.open.as_ref().expect("roll opened it");
         file.write_all_at(&bytes, run.length)
             .map_err(|error| StorageError::io("cannot append to", &self.dir.join(Self::name(run.id)))(error))?;
@@ -102,23 +103,22 @@ impl KeyRuns {
         Ok(())
     }
 
-    /// Forgets the files that hold nothing but runs of entries before `needed`, and tells which they are. The newest
-    /// one stays: new
-    /// ones are numbered after it.
+    /// Forgets the files that hold only runs of entries before `needed`, and returns their paths. The newest file
+    /// always stays, because new files are numbered after it.
     pub fn drop_before(&mut self, needed: LogIndex) -> Vec<PathBuf> {
-        // What stands in a file ends where the next one begins.
+        // A file's runs end where the next file's runs begin.
         let old = |next: &&Option<LogIndex>| next.is_some_and(|next| next <= needed);
         let gone = self.first_indexes.iter().skip(1).take_while(old).count();
         self.first_indexes.drain(..gone);
         self.files.drain(..gone).map(|file| self.dir.join(Self::name(file.id))).collect()
     }
 
-    /// Where the runs end: number of files, length of the newest.
+    /// The end of the runs: the number of files, and the length of the newest.
     pub fn end_position(&self) -> (usize, u64) {
         (self.files.len(), self.files.last().map_or(0, |file| file.length))
     }
 
-    /// What was appended after `mark` does not count. A file that was begun since stays, empty.
+    /// Discards what was appended after `mark`. A file that was created since then stays, but is empty.
     pub fn truncate_to(&mut self, mark: (usize, u64)) {
         let length = if self.files.len() == mark.0 { mark.1 } else { file::HEADER_LEN as u64 };
         if let Some(newest) = self.files.last_mut() {
@@ -148,7 +148,7 @@ impl KeyRuns {
         Ok(())
     }
 
-    /// Names and lengths as written.
+    /// The files' numbers and written lengths.
     pub fn files(&self) -> &[FileLength] {
         &self.files
     }
@@ -161,11 +161,11 @@ fn first(file: &File, path: &Path, length: u64) -> Result<Option<LogIndex>, Stor
         return Ok(None);
     }
     let mut head = [0; FRAME_HEADER_LEN];
-    let cut = |_| StorageError::corrupt(path, start, "a frame is cut off");
+    let cut = |_| StorageError::corrupt(path, start, "a frame is truncated");
     file.read_exact_at(&mut head, start).map_err(cut)?;
     let frame = u64::from(u32::from_le_bytes([head[0], head[1], head[2], head[3]])) + FRAME_HEADER_LEN as u64;
     if frame > length - start {
-        return Err(StorageError::corrupt(path, start, "a frame is cut off"));
+        return Err(StorageError::corrupt(path, start, "a frame is truncated"));
     }
     let mut bytes = vec![0; usize::try_from(frame).unwrap_or(usize::MAX)];
     file.read_exact_at(&mut bytes, start).map_err(cut)?;
@@ -181,7 +181,7 @@ fn read(path: &Path, length: u64, out: &mut Vec<Bytes>) -> Result<(), StorageErr
     frames(path, Bytes::from(bytes).slice(file::HEADER_LEN..), out)
 }
 
-/// The runs of the entries `from ..= through`, out of the files of a generation.
+/// Reads the runs of the entries `from..=through` from the files of one generation.
 pub(crate) fn read_range(
     dir: &Path,
     files: &[FileLength],
@@ -195,7 +195,7 @@ pub(crate) fn read_range(
             first(&opened, &path, file.length)
         };
         let first = match first_of(file) {
-            // The oldest files go first, while this looks: what is asked for lies behind them, or is gone as well.
+            // Retention may delete the oldest files meanwhile. The range is then in later files, or gone too.
             Err(error) if error.is_missing() => continue,
             first => first?,
         };
@@ -224,9 +224,7 @@ pub(crate) fn read_range(
     Ok(found)
 }
 
-/// The blocks of the key index that the state machine in `checkpoint` goes by. Those that are not there are rebuilt out
-/// of its
-/// key runs.
+/// Loads the key index blocks that the state machine in `checkpoint` uses. Missing ones are rebuilt from its key runs.
 pub(crate) fn key_blocks(
     index: &KeyIndex,
     partitions: &Path,
@@ -245,11 +243,11 @@ fn index_of(run: &Bytes) -> Option<LogIndex> {
     KeyRun::parse(run).ok().map(|(run, _)| run.index)
 }
 
-/// The frames in the bytes after a file's header.
+/// Verifies the frames in the bytes after a file's header, and appends them to `out`.
 pub(crate) fn frames(path: &Path, mut bytes: Bytes, out: &mut Vec<Bytes>) -> Result<(), StorageError> {
     let mut position = file::HEADER_LEN as u64;
     while !bytes.is_empty() {
-        let cut = || StorageError::corrupt(path, position, "a frame is cut off");
+        let cut = || StorageError::corrupt(path, position, "a frame is truncated");
         let head = bytes.get(..FRAME_HEADER_LEN).ok_or_else(cut)?;
         let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
         let crc = u32::from_le_bytes([head[4], head[5], head[6], head[7]]);

@@ -36,17 +36,17 @@ pub(super) struct PartitionFiles {
     segments: Vec<Segment>,
     runs: KeyRuns,
     next: Offset,
-    /// The digest chain at `next`; `None`: no checkpoint said it, and nothing was appended since.
+    /// The digest at `next`. `None` if the checkpoint had none and nothing has been appended since.
     digest: Option<Digest>,
-    /// Newest entry appended; a replayed one is never appended twice.
+    /// The newest appended entry. Replayed entries up to it are skipped.
     last_index: LogIndex,
     dir_dirty: bool,
     pub checkpoint: Option<Checkpoint>,
-    /// Files that a checkpoint does not name any more, with its index: they go once the log names that checkpoint.
+    /// Files that a checkpoint dropped, by its index. They are deleted once that checkpoint is durable in the WAL.
     obsolete: Vec<(LogIndex, Vec<PathBuf>)>,
-    /// By checkpoint: the entry from which on its state machine needs keys.
+    /// For each checkpoint's index, the first entry whose keys its state machine needs.
     keys_from: VecDeque<(LogIndex, LogIndex)>,
-    /// The first offset that may still be read, and the log time of the record there.
+    /// The last queried low watermark, and the log time of the record there.
     oldest: Option<(Offset, LogTime)>,
 }
 
@@ -78,8 +78,8 @@ impl PartitionFiles {
         })
     }
 
-    /// Opens what `checkpoint` describes, cuts off what was written later, removes files it does not know, and
-    /// yields the key runs of entries after `covered`. Other generations stay: see [`Self::remove_other_generations`].
+    /// Opens the files that `checkpoint` lists, truncates later writes, and removes unlisted files. Also returns the
+    /// key runs of entries after `covered`. Other generations stay until [`Self::remove_other_generations`].
     pub fn open_after(
         partitions: &Path,
         group: GroupId,
@@ -116,7 +116,7 @@ impl PartitionFiles {
         Ok((files, keys))
     }
 
-    /// The same with all key runs.
+    /// Like [`Self::open_after`], but returns all key runs.
     #[cfg(test)]
     pub fn open(
         partitions: &Path,
@@ -127,12 +127,12 @@ impl PartitionFiles {
         Self::open_after(partitions, group, checkpoint, segment_bytes, LogIndex::ZERO)
     }
 
-    /// The files of key runs and their folder, to be read by the caller.
+    /// The folder and the key run files, for the caller to read.
     pub fn key_runs(&self) -> (PathBuf, Vec<FileLength>) {
         (self.dir.clone(), self.runs.files().to_vec())
     }
 
-    /// Removes files that the checkpoint does not know.
+    /// Removes the files that the checkpoint does not list.
     fn remove_unknown_files(&mut self) -> Result<(), StorageError> {
         let known: BTreeSet<String> = (self.segments.iter().map(|s| Segment::name(s.base)))
             .chain(self.segments.iter().map(|s| Segment::index_name(s.base)))
@@ -147,13 +147,13 @@ impl PartitionFiles {
         Ok(())
     }
 
-    /// Removes the folders of all other generations: at start, when nothing is being received.
+    /// Removes the folders of all other generations. Call it only at startup, when no snapshot is being received.
     pub fn remove_other_generations(&self, trash: &mut Trash) -> Result<(), StorageError> {
         self.remove_generations(trash, |_| true)
     }
 
-    /// Removes the folders of older generations: only once the log names this one durably. A newer one may be
-    /// on its way in.
+    /// Removes the folders of older generations. Call it only once this generation is durable in the WAL. A newer
+    /// generation may be an incoming snapshot.
     pub fn remove_older_generations(&self, trash: &mut Trash) -> Result<(), StorageError> {
         self.remove_generations(trash, |generation| generation < self.generation)
     }
@@ -162,7 +162,7 @@ impl PartitionFiles {
         let mut obsolete = Vec::new();
         for entry in list(&self.group_dir)? {
             if entry.ends_with(INCOMING) {
-                // A snapshot of what is here already is of no use any more.
+                // Keep a partial snapshot only if it is newer than the checkpoint.
                 let here = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index);
                 if incoming_index(&entry).is_none_or(|index| index <= here) {
                     obsolete.push(entry);
@@ -201,7 +201,7 @@ impl PartitionFiles {
         Ok(())
     }
 
-    /// Entries of one segment.
+    /// Appends entries that all belong in the same segment.
     fn append_to_segment(&mut self, entries: &[AppliedEntry]) -> Result<(), StorageError> {
         let Some(newest) = entries.last() else { return Ok(()) };
         let over = |s: &Segment| s.length >= self.segment_bytes || !s.is_open();
@@ -215,12 +215,12 @@ impl PartitionFiles {
         }
         let before = self.runs.end_position();
         let stored = self.runs.append(entries.iter().map(|e| &e.keys));
-        // A full disk may have taken a new file and none of its bytes.
+        // On a full disk, a new file may have been created although the write failed.
         self.dir_dirty |= self.runs.end_position().0 > before.0;
         stored?;
-        let active = self.segments.last_mut().expect("one was just made if there was none");
+        let active = self.segments.last_mut().expect("a segment was created above");
         if let Err(error) = active.append(entries, &mut self.next) {
-            // Nothing of them counts: after a full disk they are appended again.
+            // Undo the keys too. After a full disk, all of these entries are appended again.
             self.runs.truncate_to(before);
             return Err(error);
         }
@@ -241,7 +241,7 @@ impl PartitionFiles {
         Ok(())
     }
 
-    /// Flushes everything and describes it. Becomes durable with the write-ahead log's write of it.
+    /// Flushes all files and returns their checkpoint. It takes effect once the WAL has flushed it.
     pub fn checkpoint(&mut self, index: LogIndex, term: Term, state: Bytes) -> Result<Checkpoint, StorageError> {
         assert!(index >= self.last_index, "a checkpoint at {index} would leave out {}", self.last_index);
         self.sync()?;
@@ -255,7 +255,7 @@ impl PartitionFiles {
         Ok(checkpoint)
     }
 
-    /// Flushes everything and describes it, to be read back.
+    /// Flushes all files and describes them for verification.
     pub fn flush(&mut self) -> Result<FlushedFiles, StorageError> {
         self.sync()?;
         let segments = self.segments.iter().map(Segment::stored).collect();
@@ -263,7 +263,7 @@ impl PartitionFiles {
         Ok(FlushedFiles { dir: self.dir.clone(), segments, runs, next: self.next, digest: self.digest })
     }
 
-    /// The segment that holds the record at `offset`, as it is now; `None`: there is no such record yet.
+    /// A view of the segment that holds the record at `offset`. `None` if there is no such record yet.
     pub fn segment(&mut self, offset: Offset) -> Result<Option<SegmentView>, StorageError> {
         if offset >= self.next {
             return Ok(None);
@@ -283,8 +283,8 @@ impl PartitionFiles {
         self.segments.iter_mut().for_each(Segment::invalidate_views);
     }
 
-    /// The offset before the first record of this log time or later; the end if there is none. Log time never falls
-    /// (W5).
+    /// The offset of the first record at this log time or later, or the end offset if there is none. Log time never
+    /// decreases, so a binary search works (protocol W5).
     pub fn offset_at(&mut self, time: LogTime) -> Result<Offset, StorageError> {
         let (mut older, mut rest) = (0, self.segments.len());
         while older < rest {
@@ -317,7 +317,7 @@ impl PartitionFiles {
         end
     }
 
-    /// The files of the newest checkpoint, for a snapshot of it. They only grow, so a prefix stays what it is.
+    /// The newest checkpoint and its files, for a snapshot. Files are append-only, so the listed prefixes never change.
     pub fn snapshot(&self) -> Option<(Checkpoint, Vec<SnapshotFile>)> {
         let checkpoint = self.checkpoint.clone()?;
         let files = SnapshotFile::list(&self.dir, &checkpoint.segments, &checkpoint.runs);

@@ -13,7 +13,7 @@ use quorate_proto::ids::{LogIndex, Offset};
 use super::{PartitionFiles, Segment, StorageError, Trash};
 use crate::storage::file::FIRST_ENTRY;
 
-/// The part of a state machine's state (`PartitionState`, by its tags) that says which files it needs.
+/// The fields of the state machine's `PartitionState` that tell which files it needs, with the same tags.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct RetentionState {
     #[prost(uint32, tag = "1")]
@@ -27,7 +27,7 @@ struct RetentionState {
 }
 
 impl RetentionState {
-    /// `None` where the state cannot be read: then everything is needed.
+    /// Returns `None` if the state cannot be decoded. All files are then kept.
     fn of(state: &Bytes) -> Option<Self> {
         Self::decode(state.clone()).ok().filter(|needs| needs.schema > 0)
     }
@@ -38,7 +38,7 @@ impl RetentionState {
 }
 
 impl PartitionFiles {
-    /// What lies here, `low` being the first offset that may still be read.
+    /// Reports the sizes and ages of the segments. `low` is the low watermark.
     pub fn survey(&mut self, low: Offset) -> Result<SegmentSurvey, StorageError> {
         let mut usage =
             SegmentSurvey { bytes: self.segments.iter().map(|s| s.length).sum(), ..SegmentSurvey::default() };
@@ -73,8 +73,8 @@ impl PartitionFiles {
         Ok(None)
     }
 
-    /// Closes the segment in use; the next entry begins a new one. A segment without records stays: the new one would
-    /// have its name.
+    /// Closes the active segment, so that the next entry starts a new one. A segment without records stays open,
+    /// because the new one would get the same name.
     pub fn roll(&mut self) -> Result<(), StorageError> {
         match self.segments.last_mut() {
             Some(last) if last.is_open() && self.next > last.base => last.seal(),
@@ -82,9 +82,8 @@ impl PartitionFiles {
         }
     }
 
-    /// Forgets the files that the state machine at `index` needs no more: segments that lie wholly behind its low
-    /// watermark, and keys that
-    /// left its window.
+    /// Marks as obsolete the files that the state machine at `index` no longer needs: segments entirely below its low
+    /// watermark, and key runs that have left its key window.
     pub(super) fn retire_obsolete(&mut self, index: LogIndex, state: &Bytes) {
         let Some(needs) = RetentionState::of(state) else { return };
         let low = Offset(needs.low_watermark);
@@ -93,16 +92,15 @@ impl PartitionFiles {
         let gone = self.segments.iter().enumerate().take_while(behind).count();
         let mut files: Vec<PathBuf> = self.segments.drain(..gone).flat_map(|segment| segment.paths()).collect();
         files.extend(self.runs.drop_before(needs.oldest_run()));
-        // Of what is applied later everything is needed.
+        // The keys of all entries after the checkpoint are needed too.
         self.keys_from.push_back((index, needs.oldest_run().min(index.next())));
         if !files.is_empty() {
             self.obsolete.push((index, files));
         }
     }
 
-    /// The log names the checkpoint at `index`, or a later one: what it leaves out may go. Tells from which entry on
-    /// its state machine
-    /// needs keys.
+    /// Deletes the files that became obsolete up to the checkpoint at `index`, which is now durable in the WAL. Returns
+    /// the first entry whose keys its state machine needs.
     pub fn on_checkpoint_durable(
         &mut self,
         index: LogIndex,
@@ -115,7 +113,7 @@ impl PartitionFiles {
         if files.is_empty() {
             return Ok(keys_from);
         }
-        tracing::debug!(dir = %self.dir.display(), files = files.len(), "files behind the low watermark are deleted");
+        tracing::debug!(dir = %self.dir.display(), files = files.len(), "deleting files below the low watermark");
         trash.purge(&files)?;
         Ok(keys_from)
     }

@@ -1,9 +1,9 @@
 //! Segments as readers see them: blocks of whole entries, which are read and verified without the storage thread.
 //!
 //! ```text
-//!   segment  │ entry │ entry │ entry │ entry │ entry │ …     as on disk (frame.rs)
-//!            └─────── block ─┴──────── block ────────┴ …     begins where the index has a point, ≥ 64 KiB later than the last
-//!   in memory  [batches][batches][batches]                   one piece, without what stands between them: answers are slices
+//!   segment  │ entry │ entry │ entry │ entry │ entry │ …     as on disk (see `frame`)
+//!            └─────── block ─┴──────── block ────────┴ …     starts at an index point, ≥ 64 KiB after the last
+//!   in memory  [batches][batches][batches]                   contiguous, without headers: responses are slices
 //! ```
 
 use std::io::ErrorKind;
@@ -23,7 +23,7 @@ use crate::storage::error::StorageError;
 /// The minimum block size. A reader without read-ahead holds one block, and a thousand must fit in the block cache.
 pub const BLOCK_BYTES: u64 = 64 << 10;
 
-/// Names a segment as long as its file is what it was. None is used twice in a process.
+/// Identifies a segment until its views are invalidated. IDs are never reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SegmentId(u64);
 
@@ -37,14 +37,14 @@ impl SegmentId {
 /// A range of a segment that is read as a unit. The last block gets a new ID when it grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct BlockId {
-    /// Of which segment.
+    /// The segment that contains the block.
     pub segment: SegmentId,
     begin: u64,
     end: u64,
 }
 
 impl BlockId {
-    /// Its length on disk.
+    /// The block's length on disk, in bytes.
     #[must_use]
     pub fn length(&self) -> u64 {
         self.end - self.begin
@@ -68,7 +68,7 @@ impl Default for ValidityToken {
     }
 }
 
-/// Where a block begins.
+/// The offset and file position at which a block starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BlockStart {
     pub offset: Offset,
@@ -85,7 +85,7 @@ pub struct SegmentView {
     length: u64,
     /// Offset after its last record.
     pub end: Offset,
-    /// Nothing is appended to it any more: the next segment begins at `end`.
+    /// The segment is complete, and the next one starts at `end`.
     pub closed: bool,
 }
 
@@ -95,31 +95,30 @@ impl SegmentView {
         Self { id: validity.id, alive, file: SegmentFile::new(path), blocks, length, end: Offset::ZERO, closed: false }
     }
 
-    /// Its end, which only its owner knows.
+    /// Sets the end offset, which only the partition knows.
     pub(crate) fn with_end(self, end: Offset, closed: bool) -> Self {
         Self { end, closed, ..self }
     }
 
-    /// False once the segment was deleted, replaced or found damaged: ask the storage again, which says what became of
-    /// it.
+    /// False once the segment has been deleted, replaced or found damaged. The reader must then ask the storage again.
     #[must_use]
     pub fn valid(&self) -> bool {
         self.alive.strong_count() > 0
     }
 
-    /// It goes on where another one ended.
+    /// Whether the segment starts at `offset`.
     #[must_use]
     pub fn begins_at(&self, offset: Offset) -> bool {
         self.blocks.first().is_some_and(|first| first.offset == offset)
     }
 
-    /// The block that holds the record at `offset`, which lies in this segment.
+    /// The number of the block that holds the record at `offset`, which must be in this segment.
     #[must_use]
     pub fn block_of(&self, offset: Offset) -> usize {
         self.blocks.partition_point(|block| block.offset <= offset).saturating_sub(1)
     }
 
-    /// Its blocks by number; `None` beyond the last one.
+    /// The block with this number. `None` beyond the last one.
     #[must_use]
     pub fn block(&self, number: usize) -> Option<BlockId> {
         let begin = self.blocks.get(number)?.position;
@@ -135,7 +134,7 @@ impl SegmentView {
         let (mut bytes, path) = (block.buffer(buffers), self.file.path());
         let read = self.file.read(block.begin, |file| file.read_exact_at(&mut bytes, block.begin));
         read.map_err(StorageError::io("cannot open", path))?.map_err(|error| match error.kind() {
-            // All of it was written before it was shown to anybody.
+            // A view covers only bytes that were already written, so a short file is damaged.
             ErrorKind::UnexpectedEof => StorageError::corrupt(path, block.begin, "the segment ends too early"),
             _ => StorageError::unreadable(path, block.begin)(error),
         })?;
@@ -150,16 +149,15 @@ impl SegmentView {
     }
 }
 
-/// A batch by its end: the offset after it, and where its bytes end.
+/// The end of a batch: the offset after it, and its end position in the buffer.
 #[derive(Clone, Copy, Debug)]
 struct BatchEnd {
     offset: Offset,
     at: usize,
 }
 
-/// Tests all entries and moves their batches together. Yields the batches and where the first one begins; or what is
-/// wrong,
-/// and where.
+/// Verifies all entries, and moves their batches together in place. Returns the ends of the batches and the position of
+/// the first one. The error has the position and a description of the damage.
 fn verify(bytes: &mut Vec<u8>) -> Result<(Vec<BatchEnd>, usize), (usize, &'static str)> {
     let mut batches = Vec::new();
     let (mut at, mut first, mut kept) = (0, 0, 0);
@@ -171,7 +169,7 @@ fn verify(bytes: &mut Vec<u8>) -> Result<(Vec<BatchEnd>, usize), (usize, &'stati
         let rows = frame::decode_table(&header, body).map_err(error_at)?;
         let from = at + HEADER_LEN + rows.len() * ROW_LEN;
         if batches.is_empty() {
-            // The first ones stay where they are.
+            // The first entry's batches need not move.
             (first, kept) = (from, from);
         }
         bytes.copy_within(from..next, kept);
@@ -185,7 +183,7 @@ fn verify(bytes: &mut Vec<u8>) -> Result<(Vec<BatchEnd>, usize), (usize, &'stati
     Ok((batches, first))
 }
 
-/// The batches of some entries, verified.
+/// The verified batches of consecutive entries.
 #[derive(Debug)]
 pub struct Block {
     bytes: Bytes,
@@ -204,13 +202,13 @@ impl Block {
         (last.at > begin).then(|| (self.bytes.slice(begin..last.at), last.offset))
     }
 
-    /// No batch of it ends after `offset`.
+    /// Whether the block has no batch that ends after `offset`.
     #[must_use]
     pub fn ends_by(&self, offset: Offset) -> bool {
         self.batches.last().is_none_or(|last| last.offset <= offset)
     }
 
-    /// Bytes of memory.
+    /// The block's size in memory, in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
         (self.bytes.len() + self.batches.len() * size_of::<BatchEnd>()) as u64

@@ -4,39 +4,39 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
-/// So many are kept for later at most.
+/// The most buffers that the pool keeps.
 const MAX_POOLED: usize = 32;
-/// A block of one long entry needs more; such memory is given back.
+/// Larger buffers, which hold one large entry, are freed instead of pooled.
 const MAX_POOLED_BYTES: usize = 1 << 20;
-/// A buffer is larger than its block by this part at most.
+/// A buffer's capacity exceeds its block's length by at most the length divided by this.
 const SLACK_DIVISOR: usize = 8;
 
-/// Buffers that nobody uses at the moment.
+/// Buffers that are free for reuse.
 #[derive(Clone, Debug, Default)]
 pub struct BufferPool {
     free: Arc<Mutex<Vec<Vec<u8>>>>,
 }
 
 impl BufferPool {
-    /// One of this length, to be written over: it still holds what was in it.
+    /// Returns a buffer of this length. It may hold old data, so the caller must overwrite it.
     pub(crate) fn take(&self, length: usize) -> Vec<u8> {
-        // Blocks count by their length: none may take much more than that.
+        // The cache accounts for blocks by their length, so the capacity must not be much larger.
         let fits = |buffer: &Vec<u8>| (length..=length + length / SLACK_DIVISOR).contains(&buffer.capacity());
         let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
         let used = free.iter().rposition(fits).map(|at| free.remove(at));
         drop(free);
         let mut buffer = used.unwrap_or_else(|| Vec::with_capacity(length + length / SLACK_DIVISOR / 2));
-        // Only what it grows by is set to zero.
+        // This zeroes only the added part.
         buffer.resize(length, 0);
         buffer
     }
 
-    /// Comes back by itself when the last slice of it is gone.
+    /// Wraps a buffer so that it returns to the pool when its last slice is dropped.
     pub(crate) fn lend(&self, bytes: Vec<u8>) -> Bytes {
         Bytes::from_owner(PooledBuffer { bytes, pool: self.clone() })
     }
 
-    /// Gives all that is kept back to the system.
+    /// Frees all pooled buffers.
     pub fn clear(&self) {
         self.free.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_buffer_comes_back_with_its_last_slice() {
+    fn a_buffer_returns_to_the_pool_with_its_last_slice() {
         let buffers = BufferPool::default();
         let mut memory = buffers.take(100);
         memory[..5].copy_from_slice(b"block");
@@ -81,10 +81,10 @@ mod tests {
         drop(lent);
         assert_eq!((&slice[..], buffers.free.lock().unwrap().len()), (&b"lo"[..], 0));
         drop(slice);
-        assert!(buffers.take(50).capacity() < 60, "a short block does not take the memory of a long one");
+        assert!(buffers.take(50).capacity() < 60, "a small block does not get a large buffer");
         let again = buffers.take(98);
         assert_eq!((again.as_ptr(), again.len()), (place, 98));
         drop(buffers.lend(vec![0; MAX_POOLED_BYTES + 1]));
-        assert!(buffers.free.lock().unwrap().is_empty(), "not what is seldom needed");
+        assert!(buffers.free.lock().unwrap().is_empty(), "large buffers are not pooled");
     }
 }

@@ -4,7 +4,7 @@
 //! kernel also reuses warm memory, which in a virtual machine costs a third as much as untouched memory.
 //!
 //! ```text
-//!   segment  │ found in memory: stays │ given back │ fetched ──── │ not read yet
+//!   segment  │ already cached: stays  │ evicted    │ fetched ──── │ not read yet
 //!                                     └ first miss              └ the reader's last block
 //! ```
 
@@ -19,9 +19,8 @@ use std::sync::OnceLock;
 use quorate_host::thread_io::disk_read_bytes;
 use rustix::fs::{fadvise, Advice};
 
-/// Pages go back so many bytes at a time, from one multiple of it to another: the system keeps them in pieces of up to
-/// 2 MiB, and
-/// drops none that reaches beyond the range that it is told.
+/// Pages are evicted in aligned ranges of this many bytes. The kernel caches files in folios of up to 2 MiB, and keeps
+/// any folio that extends beyond the given range.
 const DROP_STEP: u64 = 4 << 20;
 
 /// A segment's file, as one reader reads it.
@@ -29,10 +28,9 @@ const DROP_STEP: u64 = 4 << 20;
 pub(crate) struct SegmentFile {
     path: PathBuf,
     cold: ColdRange,
-    /// Open since pages went back, which holds for one reader of a segment. Through one descriptor the system reads
-    /// ahead in ever
-    /// larger pieces of memory, which are cheaper to fill and to drop. All others open the file for each block: readers
-    /// are not bounded.
+    /// Kept open after the first eviction, which happens only for a segment's sole reader. With one descriptor, the
+    /// kernel reads ahead in growing folios, which are cheaper to fill and to evict. All other readers open the file
+    /// for each block, because their number is unbounded.
     open_file: OnceLock<File>,
 }
 
@@ -45,13 +43,14 @@ impl SegmentFile {
         &self.path
     }
 
-    /// What `read` makes of the file, which it reads at `position`. An error: it cannot be opened.
+    /// Calls `read` with the file, and records whether the read at `position` went to the disk. Fails if the file
+    /// cannot be opened.
     pub fn read<T>(&self, position: u64, read: impl FnOnce(&File) -> T) -> io::Result<T> {
         if let Some(file) = self.open_file.get() {
             return Ok(read(file));
         }
         let file = File::open(&self.path)?;
-        // `RWF_NOWAIT` does not tell: it begins to read ahead, and a fast disk is done before it looks.
+        // `RWF_NOWAIT` cannot detect a miss: it starts read-ahead, and a fast disk finishes before the kernel checks.
         let before = disk_read_bytes();
         let result = read(&file);
         if disk_read_bytes() > before {
@@ -60,22 +59,22 @@ impl SegmentFile {
         Ok(result)
     }
 
-    /// All before `position` is read; `last`: nothing follows it. What was fetched of it goes back, unless others want
-    /// it.
+    /// Evicts the pages before `position` that this reader fetched from disk, unless `wanted` says that others need
+    /// them. `last` means that `position` is the end of the segment.
     pub fn drop_behind(&self, position: u64, last: bool, wanted: impl FnOnce() -> bool) {
         let Some(pages) = self.cold.advance(position, last).filter(|_| !wanted()) else { return };
         let opened = || File::open(&self.path).ok().map(|file| self.open_file.get_or_init(|| file));
         if let Some(file) = self.open_file.get().or_else(opened) {
-            // Advice: whatever becomes of it, the same bytes are read.
+            // This is only advice, so a failure does not affect correctness.
             let _ = fadvise(file, pages.start, NonZeroU64::new(pages.end - pages.start), Advice::DontNeed);
         }
     }
 }
 
-/// What one reader had fetched of one segment.
+/// The part of a segment that one reader has fetched from disk.
 #[derive(Debug)]
 struct ColdRange {
-    /// Where that begins which is not given back yet; beyond any segment while all was found in memory.
+    /// The start of the range that is still to be evicted. `u64::MAX` until the first miss.
     from: AtomicU64,
 }
 
@@ -86,12 +85,12 @@ impl Default for ColdRange {
 }
 
 impl ColdRange {
-    /// What lies here was not in memory. What follows counts as fetched, too: the system reads ahead by itself.
+    /// Records a page cache miss. Everything after it counts as fetched too, because the kernel reads ahead.
     fn record_miss(&self, position: u64) {
         self.from.fetch_min(position - position % DROP_STEP, Ordering::Relaxed);
     }
 
-    /// All before `position` is read; `last`: nothing follows it. What may go back now, which is said once.
+    /// Returns the range that may be evicted after reading up to `position`. Each range is returned only once.
     fn advance(&self, position: u64, last: bool) -> Option<Range<u64>> {
         let to = if last { position.next_multiple_of(DROP_STEP) } else { position - position % DROP_STEP };
         let from = self.from.fetch_max(to, Ordering::Relaxed);
@@ -104,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_fetched_goes_back_once_and_what_was_there_before_stays() {
+    fn fetched_pages_are_evicted_once_and_already_cached_pages_stay() {
         let fetched = ColdRange::default();
         assert_eq!(fetched.advance(2 * DROP_STEP + 5, false), None);
         fetched.record_miss(2 * DROP_STEP + 5);

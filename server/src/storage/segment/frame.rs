@@ -13,7 +13,7 @@
 //! 56  u32  CRC32C over what follows the header
 //! 60  u32  reserved, 0
 //! 64  per batch, 24 bytes: u32 length, u32 reserved, u64 base offset, u64 end offset
-//!     then the stored batches (what apply wrote, then the batch as it came), one after the other
+//!     then the stored batches, each as the prefix from apply followed by the batch as published
 //! ```
 //! The header and the body have separate checksums, so that an index can be built from the headers alone.
 
@@ -21,15 +21,15 @@ use quorate_consensus::node::effect::AppliedEntry;
 use quorate_proto::ids::Offset;
 use quorate_proto::time::LogTime;
 
-/// Length of the fixed part.
+/// The length of an entry's header.
 pub(crate) const HEADER_LEN: usize = 64;
 /// Length of one row of the table.
 pub(crate) const ROW_LEN: usize = 24;
 const MAGIC: u32 = u32::from_le_bytes(*b"QEN1");
-/// No entry is longer: a length beyond it is damage (a batch is at most 3 MiB, an entry little more).
+/// A larger body length means damage. A batch is at most 3 MiB, and an entry is little more.
 pub(crate) const MAX_BODY: u32 = 16 << 20;
 
-/// The fixed part, decoded.
+/// A decoded entry header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub body: u32,
@@ -49,7 +49,7 @@ pub(crate) struct Row {
     pub end: u64,
 }
 
-/// Header and table of `entry`; the batches follow as they are. `next` is the partition's next offset before it.
+/// Encodes the header and batch table of `entry`. The batches follow unchanged. `next` is the offset before the entry.
 pub(crate) fn encode_head(entry: &AppliedEntry, next: Offset) -> Vec<u8> {
     let table = entry.batches.len() * ROW_LEN;
     let mut head = vec![0_u8; HEADER_LEN + table];
@@ -89,9 +89,9 @@ pub(crate) fn length(entry: &AppliedEntry) -> u64 {
     (HEADER_LEN + batches) as u64
 }
 
-/// Decodes and checks a header; the text says what is wrong with it.
+/// Decodes and verifies a header. The error describes the damage.
 pub(crate) fn decode_header(bytes: &[u8]) -> Result<Header, &'static str> {
-    let bytes = bytes.get(..HEADER_LEN).ok_or("an entry header is cut off")?;
+    let bytes = bytes.get(..HEADER_LEN).ok_or("an entry header is truncated")?;
     if u32_at(bytes, 0) != MAGIC {
         return Err("no entry begins here");
     }
@@ -113,7 +113,7 @@ pub(crate) fn decode_header(bytes: &[u8]) -> Result<Header, &'static str> {
     Ok(header)
 }
 
-/// Checks a body against its header and yields its table.
+/// Verifies a body against its header, and returns its batch table.
 pub(crate) fn decode_table(header: &Header, body: &[u8]) -> Result<Vec<Row>, &'static str> {
     if body.len() != header.body as usize || crc32c::crc32c(body) != header.body_crc {
         return Err("an entry fails its checksum");
@@ -127,7 +127,7 @@ pub(crate) fn decode_table(header: &Header, body: &[u8]) -> Result<Vec<Row>, &'s
     if total + table as u64 == u64::from(header.body) {
         Ok(rows)
     } else {
-        Err("an entry's table does not add up")
+        Err("an entry's batch table does not match its length")
     }
 }
 

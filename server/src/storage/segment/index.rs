@@ -24,13 +24,13 @@ use super::frame::{self, HEADER_LEN};
 use crate::storage::error::StorageError;
 use crate::storage::file::{self, FIRST_ENTRY};
 
-/// From one point to the next at least this many bytes of the segment.
+/// The minimum distance between two points, in bytes of the segment.
 const INTERVAL_BYTES: u64 = 32 << 10;
 const POINT_LEN: usize = 24;
-/// What stands before the points, after the file header.
+/// The length of the fields between the file header and the points.
 const PREAMBLE_LEN: usize = 16;
 
-/// One entry of the segment.
+/// The offset, log time and position of one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Point {
     offset: u64,
@@ -38,13 +38,12 @@ struct Point {
     position: u64,
 }
 
-/// Points in the order of the segment: offsets, times and positions never fall.
+/// Points in segment order. Offsets, times and positions never decrease.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Index(Vec<Point>);
 
 impl Index {
-    /// The index of this segment: the one beside it if that fits, else made from its entry headers, and written beside
-    /// it
+    /// Loads the segment's index file if it matches. Otherwise builds the index from the entry headers, and stores it
     /// if the segment is `closed`.
     ///
     /// # Errors
@@ -68,7 +67,7 @@ impl Index {
         Ok(index)
     }
 
-    /// The next entry of the segment begins with this offset and log time at `position`.
+    /// Records that the segment's next entry starts at `position`, with this offset and log time.
     pub fn add(&mut self, offset: Offset, time: LogTime, position: u64) {
         if self.0.last().is_none_or(|last| position - last.position >= INTERVAL_BYTES) {
             self.0.push(Point { offset: offset.get(), time: time.0, position });
@@ -80,22 +79,22 @@ impl Index {
         self.0.len()
     }
 
-    /// What was noted since there were `points` of them does not count.
+    /// Keeps only the first `points` points.
     pub fn truncate(&mut self, points: usize) {
         self.0.truncate(points);
     }
 
-    /// Where to begin to look for the batch that holds `offset`.
+    /// The position from which to scan for the batch that holds `offset`.
     pub fn before_offset(&self, offset: Offset) -> u64 {
         self.before(|point| point.offset <= offset.get())
     }
 
-    /// Where to begin to look for the first entry of this log time or later.
+    /// The position from which to scan for the first entry at this log time or later.
     pub fn before_time(&self, time: LogTime) -> u64 {
         self.before(|point| point.time < time.0)
     }
 
-    /// Where the last entry that it knows begins.
+    /// The position of the last indexed entry.
     pub fn last(&self) -> u64 {
         self.0.last().map_or(FIRST_ENTRY, |point| point.position)
     }
@@ -107,7 +106,7 @@ impl Index {
         }
     }
 
-    /// Where the blocks begin that readers are given: they never move, however the segment grows.
+    /// The starts of the segment's blocks. They never move as the segment grows.
     pub fn blocks(&self) -> Vec<BlockStart> {
         let mut blocks: Vec<BlockStart> = Vec::new();
         for point in &self.0 {
@@ -118,7 +117,7 @@ impl Index {
         blocks
     }
 
-    /// Writes it beside its segment. Not flushed: a torn one is found out.
+    /// Writes the index next to its segment. It is not flushed, because the checksum detects a torn write.
     pub fn store(&self, segment: &Path, length: u64) {
         let mut bytes = file::header(FileKind::SegmentIndex).to_vec();
         let mut body = length.to_le_bytes().to_vec();
@@ -130,13 +129,13 @@ impl Index {
         bytes.extend_from_slice(&points);
         let path = index_path(segment);
         if let Err(error) = std::fs::write(&path, bytes) {
-            // Nothing is lost. A disk that fails shows by what must be written to it.
-            tracing::warn!(path = %path.display(), %error, "a segment's index cannot be written; it is made anew when needed");
+            // The index is only a cache. A failing disk will also fail a write that matters.
+            tracing::warn!(path = %path.display(), %error, "cannot write a segment index; it will be rebuilt");
             let _ = std::fs::remove_file(&path);
         }
     }
 
-    /// The one that was written for a segment of this length; `None`: there is none, or it is of no use.
+    /// Loads the index of a segment of this length. `None` if it is missing, damaged or for another length.
     pub fn load(path: &Path, length: u64) -> Option<Self> {
         let bytes = std::fs::read(path).ok()?;
         let (header, rest) = bytes.split_at_checked(file::HEADER_LEN)?;
@@ -150,9 +149,9 @@ impl Index {
     }
 }
 
-/// The segment is cut: what its index says is of no use any more.
+/// Removes the index of a segment that is being truncated.
 pub(crate) fn remove(segment: &Path) {
-    // There is none, mostly. One that stays is of another length.
+    // Usually there is none. One that survives is ignored, because it records another length.
     let _ = std::fs::remove_file(index_path(segment));
 }
 

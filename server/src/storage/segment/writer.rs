@@ -24,7 +24,7 @@ use crate::storage::checkpoint::StoredSegment;
 use crate::storage::error::StorageError;
 use crate::storage::file::{self, FIRST_ENTRY};
 
-/// Read at once while headers are looked at: a little more than what lies between two points of the index.
+/// The read size for scanning entry headers. It exceeds the distance between two index points.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// The storage thread flushes after this many bytes. A WAL flush waits for all data that the file system's journal
 /// orders before it. Small steps keep that wait short, whereas a whole checkpoint's dirty pages would stall every
@@ -34,29 +34,29 @@ pub(crate) const WRITE_BACK_EVERY: u64 = 512 * 1024;
 /// reach the same byte at the same time, so no majority would avoid a long queue.
 const WRITE_BACK_STEP: u64 = 64 * 1024;
 
-/// At most this many pieces go into one `writev` (the system's limit is 1024).
+/// The most buffers per `writev`. The kernel's limit is 1024.
 const MAX_IOVECS: usize = 512;
 
-/// A segment with what is known of it.
+/// A segment file and its metadata.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub base: Offset,
-    /// The digest chain there; `None`: written before it was kept.
+    /// The digest at `base`, if known.
     pub digest: Option<Digest>,
     path: PathBuf,
     /// Bytes written, header included.
     pub length: u64,
     /// Open for appending; sealed segments are opened when read.
     file: Option<Arc<File>>,
-    /// Of the open segment, once somebody has read it; of others it is looked at and forgotten.
+    /// Kept only for the open segment. A closed segment's index is loaded for each query.
     index: Option<Index>,
-    /// What readers have of it is good as long as this is.
+    /// Replacing or dropping this invalidates the readers' views.
     validity: ValidityToken,
-    /// Written since the last flush.
+    /// Whether the file has changed since the last flush.
     pub dirty: bool,
-    /// How much of it, bytes.
+    /// Bytes written since the last flush.
     unflushed: u64,
-    /// Log time of its last entry; `None` until somebody asks, or something is appended.
+    /// The log time of the last entry. `None` until it is queried or an entry is appended.
     newest_time: Option<LogTime>,
 }
 
@@ -66,12 +66,12 @@ impl Segment {
         format!("{:020}.segment", base.get())
     }
 
-    /// The file name of its index.
+    /// The file name of that segment's index.
     pub fn index_name(base: Offset) -> String {
         index::index_path(Path::new(&Self::name(base))).to_string_lossy().into_owned()
     }
 
-    /// Makes an empty segment.
+    /// Creates an empty segment.
     pub fn create(dir: &Path, base: Offset, digest: Option<Digest>) -> Result<Self, StorageError> {
         let path = dir.join(Self::name(base));
         let mut file = OpenOptions::new()
@@ -96,8 +96,7 @@ impl Segment {
         })
     }
 
-    /// Opens a segment as a checkpoint knows it; what was written after the checkpoint is cut off and will be
-    /// appended again from the log.
+    /// Opens a segment that a checkpoint lists. Later writes are truncated, and will be appended again from the WAL.
     pub fn open(dir: &Path, known: &StoredSegment, active: bool) -> Result<Self, StorageError> {
         let (base, length, digest) = (Offset(known.id), known.length, known.start_digest());
         let path = dir.join(Self::name(base));
@@ -105,7 +104,11 @@ impl Segment {
             OpenOptions::new().read(true).write(true).open(&path).map_err(StorageError::io("cannot open", &path))?;
         let found = file.metadata().map_err(StorageError::io("cannot examine", &path))?.len();
         if found < length {
-            return Err(StorageError::corrupt(&path, found, format!("{length} bytes were flushed, {found} are there")));
+            return Err(StorageError::corrupt(
+                &path,
+                found,
+                format!("{length} bytes were flushed, but the file has {found}"),
+            ));
         }
         file::check_header(&file, &path, FileKind::Segment)?;
         if found > length {
@@ -131,7 +134,7 @@ impl Segment {
         Ok(segment)
     }
 
-    /// Appends entries; `next` is the partition's next offset and is moved on.
+    /// Appends entries, and advances `next`, the partition's next offset. After a failed write, nothing has changed.
     pub fn append(&mut self, entries: &[AppliedEntry], next: &mut Offset) -> Result<(), StorageError> {
         let (before, indexed) = (*next, self.index.as_ref().map_or(0, Index::len));
         let mut heads = Vec::with_capacity(entries.len());
@@ -156,7 +159,7 @@ impl Segment {
         }
         let file = self.file.as_ref().expect("only the open segment is appended to");
         if let Err(error) = write_all_vectored(file, &mut slices, self.length) {
-            // As if it had not been tried: what was written lies behind the end.
+            // Roll back. Any partial write is beyond `length`, and will be overwritten.
             *next = before;
             if let Some(index) = &mut self.index {
                 index.truncate(indexed);
@@ -188,32 +191,32 @@ impl Segment {
         Ok(())
     }
 
-    /// No more is appended: flush and close.
+    /// Flushes and closes the segment.
     pub fn seal(&mut self) -> Result<(), StorageError> {
         self.sync()?;
-        // Whoever reads it looks at the one beside it: memory does not grow with the partition.
+        // Move the index to its file, so that memory use does not grow with the partition.
         match (self.index.take(), self.file.take()) {
             (Some(index), _) => index.store(&self.path, self.length),
-            // Open since the start, and nobody read it. The next start would make these for all partitions at once;
-            // damage is told to who reads.
+            // The index was never loaded. Build it now, or the next start would do so for all partitions at once. Any
+            // damage is reported when the segment is read.
             (None, Some(file)) => drop(Index::load_or_build(&file, &self.path, self.length, true)),
             (None, None) => {}
         }
         Ok(())
     }
 
-    /// It is appended to.
+    /// Whether the segment is open for appending.
     pub fn is_open(&self) -> bool {
         self.file.is_some()
     }
 
-    /// As a checkpoint knows it.
+    /// The segment's record in a checkpoint.
     pub fn stored(&self) -> StoredSegment {
         let digest = self.digest.map_or_else(Bytes::new, Digest::to_bytes);
         StoredSegment { id: self.base.get(), length: self.length, digest }
     }
 
-    /// Its files.
+    /// The paths of the segment and of its index.
     pub fn paths(&self) -> [PathBuf; 2] {
         [self.path.clone(), index::index_path(&self.path)]
     }
@@ -231,12 +234,12 @@ impl Segment {
         Ok(SegmentView::new(&self.validity, &self.path, blocks, self.length))
     }
 
-    /// What readers have of it is not good any more.
+    /// Invalidates all readers' views of this segment.
     pub fn invalidate_views(&mut self) {
         self.validity = ValidityToken::default();
     }
 
-    /// The offset before the first entry of this log time or later; `None`: all are older.
+    /// The first offset of the first entry at this log time or later. `None` if all entries are older.
     pub fn offset_at(&mut self, time: LogTime) -> Result<Option<Offset>, StorageError> {
         let (file, mut position) = self.with_index(|index| index.before_time(time))?;
         let mut buffer = ReadBuffer::default();
@@ -250,7 +253,7 @@ impl Segment {
         Ok(None)
     }
 
-    /// Log time of its last entry; `None` if it has none.
+    /// The log time of the last entry. `None` if the segment is empty.
     pub fn last_time(&mut self) -> Result<Option<LogTime>, StorageError> {
         if self.newest_time.is_none() {
             let (file, from) = self.with_index(Index::last)?;
@@ -259,12 +262,12 @@ impl Segment {
         Ok(self.newest_time)
     }
 
-    /// Log time of the entry that holds the record at `offset`; `None` if it lies behind the end.
+    /// The log time of the entry that holds the record at `offset`. `None` if the offset is beyond the segment.
     pub fn time_at(&mut self, offset: Offset) -> Result<Option<LogTime>, StorageError> {
         let holds = |header: &frame::Header| header.end > offset.get();
         let mut found = None;
-        // Every start asks for the first record of every partition, and the index of an open segment is made from all
-        // its entries.
+        // Every start queries the first record of every partition. Avoid the index for that, because building it for an
+        // open segment scans all entries.
         let (file, from) = if offset <= self.base {
             (self.reader()?, FIRST_ENTRY)
         } else {
@@ -277,8 +280,7 @@ impl Segment {
         Ok(found)
     }
 
-    /// Goes over entry headers from `position`, until one is what is looked for; the time of the last one
-    /// that was seen.
+    /// Scans entry headers from `position` until `found` returns true. Returns the log time of the last header read.
     fn scan(
         &self,
         file: &File,
@@ -300,7 +302,7 @@ impl Segment {
         Ok(last)
     }
 
-    /// Log time of its first entry; `None` if it has none.
+    /// The log time of the first entry. `None` if the segment is empty.
     pub fn first_time(&self) -> Result<Option<LogTime>, StorageError> {
         if self.length == FIRST_ENTRY {
             return Ok(None);
@@ -312,7 +314,7 @@ impl Segment {
         header.map(|header| Some(header.time)).map_err(|what| StorageError::corrupt(&self.path, FIRST_ENTRY, what))
     }
 
-    /// The file, and what its index says.
+    /// Runs `query` on the index, and also returns the file.
     fn with_index<T>(&mut self, query: impl FnOnce(&Index) -> T) -> Result<(Arc<File>, T), StorageError> {
         let file = self.reader()?;
         if let Some(index) = &self.index {
@@ -321,7 +323,7 @@ impl Segment {
         let open = self.file.is_some();
         let index = Index::load_or_build(&file, &self.path, self.length, !open)?;
         let answer = query(&index);
-        // Memory does not grow with the partition.
+        // Keep only the open segment's index, so that memory use does not grow with the partition.
         self.index = open.then_some(index);
         Ok((file, answer))
     }
@@ -333,7 +335,7 @@ impl Segment {
     }
 }
 
-/// The last piece of a file that was read.
+/// Buffers the most recently read part of a file.
 #[derive(Default)]
 struct ReadBuffer {
     start: u64,
@@ -341,7 +343,7 @@ struct ReadBuffer {
 }
 
 impl ReadBuffer {
-    /// The header at `position`, from memory if it was read before; reads ahead up to a piece.
+    /// Returns the header at `position`, and refills the buffer from there if necessary.
     fn header(&mut self, file: &File, position: u64, limit: u64) -> std::io::Result<&[u8]> {
         let known = position.checked_sub(self.start).and_then(|skip| usize::try_from(skip).ok());
         let known = known.filter(|skip| skip + HEADER_LEN <= self.bytes.len());
@@ -358,12 +360,12 @@ impl ReadBuffer {
     }
 }
 
-/// The steps that became full when a file grew `from` one length `to` another. Their pages are not written to again.
+/// The write-back steps that became full when a file grew between these lengths. Their pages will not change again.
 fn filled_steps(from: u64, to: u64) -> Range<u64> {
     from - from % WRITE_BACK_STEP..to - to % WRITE_BACK_STEP
 }
 
-/// Writes all pieces at `position` (not at the file's own cursor: after a truncation that stands elsewhere).
+/// Writes all buffers at `position`. It seeks first, because the file's cursor is wrong after a truncation.
 fn write_all_vectored(mut file: &File, slices: &mut [IoSlice<'_>], position: u64) -> std::io::Result<()> {
     use std::io::{Seek, SeekFrom};
     file.seek(SeekFrom::Start(position))?;
@@ -375,7 +377,7 @@ fn write_all_vectored(mut file: &File, slices: &mut [IoSlice<'_>], position: u64
             return Err(std::io::ErrorKind::WriteZero.into());
         }
         IoSlice::advance_slices(&mut rest, written);
-        // Empty pieces in front would otherwise never go away.
+        // Skip leading empty buffers, or the loop would never end.
         while rest.first().is_some_and(|buffer| buffer.is_empty()) {
             rest = &mut rest[1..];
         }
@@ -388,7 +390,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_step_is_sent_to_the_disk_once_when_it_is_full() {
+    fn each_write_back_step_starts_once_when_it_is_full() {
         assert!(filled_steps(FIRST_ENTRY, WRITE_BACK_STEP - 1).is_empty());
         assert_eq!(filled_steps(WRITE_BACK_STEP - 1, WRITE_BACK_STEP), 0..WRITE_BACK_STEP);
         assert!(filled_steps(WRITE_BACK_STEP, WRITE_BACK_STEP + 1).is_empty());

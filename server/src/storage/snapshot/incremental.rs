@@ -18,7 +18,7 @@ use crate::storage::error::StorageError;
 use crate::storage::file;
 use crate::storage::segment::writer::Segment;
 
-/// What proves each closed segment's content, by the name of its part.
+/// The fingerprint of each closed segment, by part name.
 pub(crate) fn fingerprints(checkpoint: &Checkpoint) -> BTreeMap<String, Bytes> {
     let proof = |pair: &[crate::storage::checkpoint::StoredSegment]| {
         let [own, next] = pair else { return None };
@@ -29,12 +29,12 @@ pub(crate) fn fingerprints(checkpoint: &Checkpoint) -> BTreeMap<String, Bytes> {
     checkpoint.segments.windows(2).filter_map(proof).collect()
 }
 
-/// The part of a snapshot that is the segment of this base offset.
+/// The part name of the segment with this base offset.
 pub(crate) fn part(base: u64) -> String {
     format!("segment/{base}")
 }
 
-/// Closed segments of the replica that a snapshot is for.
+/// The closed segments that the receiving replica already has.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReusableSegments {
     dir: PathBuf,
@@ -42,7 +42,7 @@ pub(crate) struct ReusableSegments {
 }
 
 impl ReusableSegments {
-    /// What its newest durable checkpoint names in `dir`.
+    /// The closed segments that `checkpoint` lists in `dir`.
     pub fn new(dir: PathBuf, checkpoint: &Checkpoint) -> Self {
         Self { dir, fingerprints: fingerprints(checkpoint) }
     }
@@ -51,15 +51,16 @@ impl ReusableSegments {
         self.fingerprints.iter().map(|(part, proof)| (part.clone(), proof.clone()))
     }
 
-    /// It has the segment of this base offset with this proof.
+    /// Whether the replica has the segment with this base offset and fingerprint.
     pub fn has(&self, base: u64, proof: Option<&Bytes>) -> bool {
         proof.is_some() && self.fingerprints.get(&part(base)) == proof
     }
 
-    /// The file of this segment, if it looks as it must: a new generation that cannot be opened would end the node.
+    /// Checks a segment's length and header, and returns its path. A new generation that cannot be opened would stop
+    /// the node.
     ///
     /// # Errors
-    /// `Corrupt`; `Io` if it is gone: another snapshot may have taken the place of these files meanwhile.
+    /// `Corrupt`, or `Io` if the file is missing because another snapshot has replaced it.
     pub fn file(&self, base: u64, length: u64) -> Result<PathBuf, StorageError> {
         let path = self.dir.join(Segment::name(Offset(base)));
         let file = File::open(&path).map_err(|error| match error.kind() {
@@ -68,13 +69,13 @@ impl ReusableSegments {
         })?;
         let found = file.metadata().map_err(StorageError::unreadable(&path, 0))?.len();
         if found != length {
-            return Err(StorageError::corrupt(&path, found, format!("it had {length} bytes")));
+            return Err(StorageError::corrupt(&path, found, format!("expected {length} bytes")));
         }
         file::check_header(&file, &path, FileKind::Segment)?;
         Ok(path)
     }
 
-    /// The damage is to a file of the replica itself.
+    /// Whether the error is damage to one of the replica's own files.
     pub fn owns_damaged_file(&self, error: &StorageError) -> bool {
         matches!(error, StorageError::Corrupt { path, .. } if path.parent() == Some(&self.dir))
     }

@@ -8,14 +8,14 @@ use crate::storage::checkpoint::{FileLength, StoredSegment};
 use crate::storage::keys::runs::KeyRuns;
 use crate::storage::segment::writer::Segment;
 
-/// One file of a snapshot, in the order in which they are sent.
+/// One file of a snapshot.
 #[derive(Clone, Debug)]
 pub struct SnapshotFile {
     /// `segment/<base offset>` or `keys/<number>`.
     pub part: String,
     /// The file; only its first `length` bytes belong to the snapshot.
     pub path: PathBuf,
-    /// Bytes.
+    /// The flushed length in bytes.
     pub length: u64,
 }
 
@@ -36,7 +36,7 @@ impl SnapshotFile {
     }
 }
 
-/// The file of a snapshot's part; `None` for a name that no part has.
+/// The file name for a snapshot part. `None` if the part name is invalid.
 pub(crate) fn part_file(part: &str) -> Option<String> {
     let (kind, number) = part.split_once('/')?;
     let number = number.parse().ok()?;

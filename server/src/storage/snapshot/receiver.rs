@@ -29,10 +29,10 @@ use crate::storage::paths::group_dir;
 use crate::storage::snapshot::parts::SnapshotFile;
 use crate::storage::storage_ids::StorageIds;
 
-/// The parts of a snapshot to send.
+/// Opens a snapshot's files, and returns the parts to send.
 ///
 /// # Errors
-/// When a file cannot be opened.
+/// A file cannot be opened.
 pub fn snapshot_parts(checkpoint: &Checkpoint, files: &[SnapshotFile]) -> Result<Vec<SnapshotPart>, StorageError> {
     let manifest = Checkpoint { state: Bytes::new(), ..checkpoint.clone() };
     let mut proofs = incremental::fingerprints(checkpoint);
@@ -55,7 +55,7 @@ pub struct SnapshotReceiver {
     index: KeyIndex,
     limits: StagingLimits,
     transfers: IncomingTransfers,
-    /// Groups of which a snapshot that shares segments could not be put in place.
+    /// Groups for which reusing local segments has failed. They get full snapshots.
     reuse_failed: Arc<Mutex<BTreeSet<GroupId>>>,
 }
 
@@ -64,14 +64,14 @@ pub struct SnapshotReceiver {
 pub struct StagingLimits {
     /// The current disk space level, as a number.
     pub space_level: Arc<AtomicU32>,
-    /// Bytes that must stay free (B5).
+    /// Bytes that must stay free (protocol B5).
     pub reserve: u64,
     /// The rate at which a resumed transfer is verified.
     pub bytes_per_second: u64,
 }
 
 impl StagingLimits {
-    /// Why nothing is taken now.
+    /// The reason to refuse snapshots, if disk space is low.
     fn out_of_space(&self) -> Option<String> {
         let space = DiskSpace::from_number(self.space_level.load(Ordering::Relaxed));
         (space != DiskSpace::Sufficient).then(|| format!("{NOT_READY}: the disk is {space}"))
@@ -125,15 +125,15 @@ impl IncomingTransfers {
     }
 }
 
-/// A group that is being received.
+/// One transfer in progress.
 struct Transfer {
-    /// Of the leader that sends.
+    /// The term of the sending leader.
     term: u64,
-    /// A leader of a later term wants to send: this one was deposed, and has nothing more to say.
+    /// Set when a leader of a higher term wants to send. The current sender has then been deposed.
     superseded: Arc<AtomicBool>,
-    /// Bytes.
+    /// Bytes received so far.
     received: Arc<AtomicU64>,
-    /// Bytes that will be there; 0 until that is known.
+    /// The expected total in bytes. 0 until the manifest has arrived.
     total: u64,
 }
 
@@ -143,7 +143,7 @@ impl Transfer {
     }
 }
 
-/// While it lives, nobody else receives this group.
+/// The exclusive right to receive a snapshot for one replica.
 struct TransferGuard {
     storage_id: GroupId,
     superseded: Arc<AtomicBool>,
@@ -158,7 +158,7 @@ impl Drop for TransferGuard {
 }
 
 impl SnapshotReceiver {
-    /// Below `partitions`, under each replica's key; what arrived whole is told to `storage`.
+    /// Creates a receiver that writes below `partitions`, and hands complete snapshots to `storage`.
     #[must_use]
     pub fn new(
         partitions: PathBuf,
@@ -172,21 +172,21 @@ impl SnapshotReceiver {
     }
 
     fn acquire(&self, envelope: &Envelope) -> Result<TransferGuard, String> {
-        // Not yet, or not any more: nobody would remove its files.
+        // Refuse a replica that is not hosted here, because nothing would ever remove its files.
         let storage_id = self.storage_ids.hosted(envelope.group, envelope.to);
         let storage_id = storage_id
-            .ok_or_else(|| format!("{NOT_READY}: replica {} of {} is not here", envelope.to, envelope.group))?;
+            .ok_or_else(|| format!("{NOT_READY}: replica {} of {} is not hosted here", envelope.to, envelope.group))?;
         let guard = self.transfers.try_acquire(storage_id, envelope.message.term);
         guard.ok_or_else(|| format!("{BUSY}: a snapshot of {} is being received", envelope.group))
     }
 
-    /// What a snapshot need not bring: what the replica has, if it is sound.
+    /// The local segments that a snapshot need not send. Empty if the replica is damaged.
     fn reusable_segments(&self, storage_id: GroupId) -> ReusableSegments {
         let reuse_failed = self.reuse_failed.lock().unwrap_or_else(PoisonError::into_inner).contains(&storage_id);
         (!reuse_failed).then(|| self.storage.reusable_segments(storage_id).ok()).flatten().unwrap_or_default()
     }
 
-    /// Opens what is there of this snapshot, or begins it.
+    /// Resumes this snapshot's transfer, or starts it.
     fn open(&self, from: NodeId, envelope: &Envelope) -> Result<(Staging, TransferGuard), String> {
         if let Some(why) = self.limits.out_of_space() {
             return Err(why);
@@ -194,13 +194,13 @@ impl SnapshotReceiver {
         let guard = self.acquire(envelope)?;
         let staging = Staging::begin(&self.partitions, guard.storage_id, &transfer_id(from, envelope))
             .map_err(|e| e.to_string())?;
-        // Another transfer's folder may have been set away.
+        // The folder of another transfer may just have been moved aside.
         self.storage.purge_abandoned(guard.storage_id);
         Ok((staging, guard))
     }
 }
 
-/// Why a snapshot is not put in place. That this node closes says nothing of the snapshot.
+/// Explains why a snapshot was not committed. A shutdown counts as busy, because the snapshot is not at fault.
 fn refusal_text(error: StorageError) -> String {
     match error {
         StorageError::Stopped => format!("{BUSY}: {error}"),
@@ -238,7 +238,7 @@ impl SnapshotStaging for SnapshotReceiver {
         let guard = self.acquire(envelope)?;
         let transfer = transfer_id(from, envelope);
         let known = self.reusable_segments(guard.storage_id).fingerprints().collect();
-        // A question changes nothing: what another sender left may still be gone on with.
+        // A query must change nothing, because another sender may still resume its transfer.
         if !Staging::is_resumable(&group_dir(&self.partitions, guard.storage_id), &transfer) {
             return Ok(ExistingParts { received: Vec::new(), local: known });
         }
@@ -257,7 +257,7 @@ struct Incoming {
     throttle: ReadPacer,
     limits: StagingLimits,
     reuse_failed: Arc<Mutex<BTreeSet<GroupId>>>,
-    /// There was room for all of it when that was known.
+    /// Disk space has been reserved for the whole snapshot.
     fits: bool,
 }
 
@@ -272,9 +272,10 @@ impl Incoming {
             let reserve = self.limits.reserve;
             let space = free.saturating_sub(reserve);
             if let Err(others) = self.guard.transfers.reserve(self.guard.storage_id, missing, space) {
-                let what = format!("{missing} bytes are to come, {free} are free, of which {reserve} must stay so");
+                let what =
+                    format!("{missing} bytes remain to be received; {free} are free, of which {reserve} are reserved");
                 if missing <= space {
-                    // Once those are through it goes on with what is there.
+                    // Keep the received part. The transfer resumes when the others have finished.
                     return Err(format!("{BUSY}: {what}, and other snapshots need {others}"));
                 }
                 why = Some(format!("{NOT_READY}: {what}"));
@@ -295,7 +296,7 @@ impl Incoming {
 impl StagedSnapshot for Incoming {
     fn write(&mut self, part: &str, offset: u64, data: Bytes) -> Result<(), String> {
         if self.guard.superseded.load(Ordering::Relaxed) {
-            return Err("a leader of a later term has a snapshot of its own to send".to_owned());
+            return Err("a leader of a higher term has superseded this snapshot".to_owned());
         }
         if part != MANIFEST_PART {
             self.check_disk_space()?;
@@ -307,7 +308,7 @@ impl StagedSnapshot for Incoming {
     }
 
     fn finish(mut self: Box<Self>, envelope: &Envelope) -> Result<(), String> {
-        // Whole and wrong is of no use to anybody: only what breaks off before stays.
+        // A complete but invalid snapshot is discarded. Only interrupted transfers are kept.
         let staging = self.staging.take().ok_or("the snapshot is finished")?;
         let index = envelope.message.get_snapshot().get_metadata().index;
         let complete = staging.finish(index, &self.reusable, &mut self.throttle);
@@ -319,14 +320,14 @@ impl StagedSnapshot for Incoming {
             }
             if let StorageError::Io { source, .. } = &error {
                 use ErrorKind::{CrossesDevices, NotFound, PermissionDenied, TooManyLinks, Unsupported};
-                // A file is not there, or the file system has no second names: the next attempt brings everything.
+                // A file is missing, or the file system has no hard links. The next attempt transfers everything.
                 if matches!(source.kind(), CrossesDevices | NotFound | PermissionDenied | TooManyLinks | Unsupported) {
                     self.reuse_failed.lock().unwrap_or_else(PoisonError::into_inner).insert(self.guard.storage_id);
                 }
             }
             refusal_text(error)
         })?;
-        // Here, so that the thread to which everybody appends finds them when the snapshot is put in place.
+        // Build the key index blocks here, so that the installation does not block the shared storage thread.
         let complete = Checkpoint { state: envelope.message.get_snapshot().data.clone(), ..checkpoint.clone() };
         if let Err(error) = runs::key_blocks(&self.index, &self.partitions, self.guard.storage_id, &complete) {
             staging::abandon(&self.partitions, self.guard.storage_id, checkpoint.generation);
@@ -343,14 +344,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_leader_does_not_wait_for_the_snapshot_of_a_deposed_one() {
+    fn a_leader_of_a_higher_term_supersedes_a_running_transfer() {
         let (transfers, group) = (IncomingTransfers::default(), GroupId(2));
         let old = transfers.try_acquire(group, 5).expect("free");
         assert!(transfers.try_acquire(group, 5).is_none() && transfers.try_acquire(group, 4).is_none());
-        assert!(!old.superseded.load(Ordering::Relaxed), "nobody newer asked");
+        assert!(!old.superseded.load(Ordering::Relaxed), "no higher term has asked");
         assert!(transfers.try_acquire(GroupId(3), 1).is_some(), "another group");
-        assert!(transfers.try_acquire(group, 6).is_none(), "not while the other one writes");
-        assert!(old.superseded.load(Ordering::Relaxed), "but that one is over");
+        assert!(transfers.try_acquire(group, 6).is_none(), "the old transfer is still writing");
+        assert!(old.superseded.load(Ordering::Relaxed), "the old transfer is cancelled");
         drop(old);
         assert!(transfers.try_acquire(group, 6).is_some());
     }

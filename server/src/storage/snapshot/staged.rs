@@ -6,14 +6,13 @@ use quorate_proto::ids::{GroupId, LogIndex};
 
 use crate::storage::checkpoint::Checkpoint;
 
-/// By group and position: the newest copy, and how many of that position came. Each is told to the core, which refuses
-/// every one or
-/// installs one.
+/// For each group and log index: the newest copy, and the number of copies that have arrived. The core hears of each
+/// one, and either refuses them all or installs one.
 #[derive(Debug, Default)]
 pub(crate) struct StagedSnapshots(BTreeMap<(GroupId, LogIndex), (Checkpoint, u32)>);
 
 impl StagedSnapshots {
-    /// One more arrived. Yields an earlier copy, which is of no use now.
+    /// Adds a snapshot. Returns the earlier copy at the same index, which is now obsolete.
     pub fn put(&mut self, group: GroupId, checkpoint: Checkpoint) -> Option<Checkpoint> {
         let at = (group, checkpoint.log_index());
         let (earlier, count) = self.0.remove(&at).unzip();
@@ -21,7 +20,8 @@ impl StagedSnapshots {
         earlier
     }
 
-    /// The core refused one. Yields the copy if no other one of its position came meanwhile: that one may be installed.
+    /// Records a refusal by the core. Returns the copy to delete, unless another copy at this index may still be
+    /// installed.
     pub fn refuse(&mut self, group: GroupId, index: LogIndex) -> Option<Checkpoint> {
         let (_, count) = self.0.get_mut(&(group, index))?;
         *count -= 1;
@@ -33,7 +33,7 @@ impl StagedSnapshots {
         self.0.get(&(group, index)).map(|(checkpoint, _)| checkpoint)
     }
 
-    /// The one at `index` is in place. Yields those of earlier positions.
+    /// Records that the snapshot at `index` is installed. Returns the older snapshots, which are now obsolete.
     pub fn installed(&mut self, group: GroupId, index: LogIndex) -> Vec<Checkpoint> {
         let mut later = self.0.split_off(&(group, index));
         later.remove(&(group, index));
@@ -42,7 +42,7 @@ impl StagedSnapshots {
         earlier.into_values().map(|(checkpoint, _)| checkpoint).collect()
     }
 
-    /// The group is gone, with its files.
+    /// Forgets the snapshots of a deleted group.
     pub fn forget(&mut self, group: GroupId) {
         self.0.retain(|(staged, _), _| *staged != group);
     }
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_copy_leaves_the_one_that_came_meanwhile() {
+    fn a_refusal_keeps_a_copy_that_arrived_later() {
         let mut staged = StagedSnapshots::default();
         assert!(staged.put(GROUP, copy(40, 1)).is_none());
         assert_eq!(staged.put(GROUP, copy(40, 2)).map(|c| c.generation), Some(1));
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn an_installed_one_makes_the_earlier_of_its_group_useless() {
+    fn installing_a_snapshot_makes_older_ones_of_its_group_obsolete() {
         let mut staged = StagedSnapshots::default();
         for (group, index) in [(6, 1), (7, 1), (7, 2), (7, 3), (7, 4), (8, 1)] {
             staged.put(GroupId(group), copy(index, index));

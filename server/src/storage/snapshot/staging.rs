@@ -1,9 +1,9 @@
 //! One incoming snapshot. Its parts become a new generation of files, next to the one in use.
 //!
 //! ```text
-//! partitions/<group>/incoming/TRANSFER   whose snapshot it is: text, one line
-//!                             CHUNKS     a record for each chunk that was written: what, where, checksum
-//!                             <files>    as in a generation; renamed to one when whole
+//! partitions/<group>/incoming/TRANSFER   identifies the transfer: one line of text
+//!                             CHUNKS     one record per written chunk: part, position, checksum
+//!                             <files>    as in a generation; the folder becomes one when it is complete
 //! ```
 //! An interrupted transfer survives a restart. The same snapshot resumes after the last chunk that was flushed or that
 //! verifies. Any other snapshot starts over.
@@ -32,11 +32,10 @@ use crate::storage::paths::{generation_dir, group_dir, INCOMING, TRANSFER};
 use crate::storage::segment::writer::WRITE_BACK_EVERY;
 use crate::storage::snapshot::parts::part_file;
 
-/// The part that says what the other parts must be: the sender's [`Checkpoint`] without the state machine's state,
-/// which
+/// The part that lists all other parts. It is the sender's [`Checkpoint`] without the state machine's state, which
 /// travels in the Raft message.
 pub(crate) const MANIFEST_PART: &str = "manifest";
-/// The manifest is gathered in memory: a few bytes per file.
+/// The manifest is buffered in memory. It has a few bytes per file.
 const MANIFEST_MAX: usize = 16 << 20;
 const CHUNKS: &str = "CHUNKS";
 
@@ -46,23 +45,22 @@ pub(crate) struct Staging {
     dir: PathBuf,
     manifest: Vec<u8>,
     files: BTreeMap<String, (File, u64)>,
-    /// Part names of the files.
+    /// The part name of each file.
     parts: BTreeMap<String, String>,
-    /// The file whose part is coming in.
+    /// The file that is being received.
     current: Option<String>,
-    /// Files that are whole and sound.
+    /// Files that are complete and verified.
     verified: BTreeSet<String>,
     chunks: File,
 }
 
 impl Staging {
-    /// An earlier attempt at this transfer left something.
+    /// Whether an earlier attempt at this transfer can be resumed.
     pub fn is_resumable(group_dir: &Path, transfer: &str) -> bool {
         std::fs::read_to_string(group_dir.join(INCOMING).join(TRANSFER)).is_ok_and(|known| known == transfer)
     }
 
-    /// Goes on with this transfer if an earlier attempt left some of it, beside whatever `group` has now; else begins
-    /// it.
+    /// Resumes this transfer if possible, and otherwise starts it. The group's current files are not touched.
     pub fn begin(partitions: &Path, group: GroupId, transfer: &str) -> Result<Self, StorageError> {
         let group_dir = group_dir(partitions, group);
         file::create_dir(&group_dir)?;
@@ -90,7 +88,7 @@ impl Staging {
         Ok(staging)
     }
 
-    /// Takes what the records say, up to the first chunk that is not as it was received. What stands behind is cut off.
+    /// Replays the chunk records up to the first chunk that is missing or damaged, and truncates everything after it.
     fn resume(&mut self) -> Result<(), StorageError> {
         let path = self.dir.join(CHUNKS);
         let bytes = std::fs::read(&path).map_err(StorageError::io("cannot read", &path))?;
@@ -99,7 +97,7 @@ impl Staging {
             end += length;
             records.push((record, end));
         }
-        // A part was flushed with each of these chunks, and before the next part began.
+        // The file was flushed at the end of its part, at each flush boundary, and before the next part began.
         let flushed = |at: usize| {
             let (record, next) = (&records[at].0, records.get(at + 1));
             record.is_end()
@@ -117,15 +115,15 @@ impl Staging {
             }
             taken = *end;
         }
-        self.chunks.set_len(taken as u64).map_err(StorageError::io("cannot cut", &path))?;
+        self.chunks.set_len(taken as u64).map_err(StorageError::io("cannot truncate", &path))?;
         for (name, (file, length)) in &self.files {
             let path = self.dir.join(name);
-            file.set_len(*length).map_err(StorageError::io("cannot cut", &path))?;
+            file.set_len(*length).map_err(StorageError::io("cannot truncate", &path))?;
         }
         Ok(())
     }
 
-    /// A chunk is in its place; one that was not flushed must read back.
+    /// Whether a chunk is on disk. A chunk that was not flushed must also match its checksum.
     fn is_present(&mut self, record: &ChunkRecord, flushed: bool) -> Result<bool, StorageError> {
         let Some(name) = part_file(&record.part) else { return Ok(false) };
         let path = self.dir.join(&name);
@@ -138,7 +136,7 @@ impl Staging {
         let end = record.offset + u64::from(record.length);
         let present = record.offset == *length
             && if flushed {
-                file.metadata().map_err(StorageError::io("cannot look at", &path))?.len() >= end
+                file.metadata().map_err(StorageError::io("cannot examine", &path))?.len() >= end
             } else {
                 let mut data = vec![0; record.length as usize];
                 file.read_exact_at(&mut data, record.offset).is_ok() && crc32c::crc32c(&data) == record.crc
@@ -149,18 +147,18 @@ impl Staging {
         Ok(present)
     }
 
-    /// Parts that are there, with the length of their checked beginning.
+    /// The parts on disk, each with the length that has been received.
     pub fn received_parts(&self) -> Vec<(String, u64)> {
         let part = |(name, (_, length)): (&String, &(File, u64))| Some((self.parts.get(name)?.clone(), *length));
         self.files.iter().filter_map(part).collect()
     }
 
-    /// Bytes that are there.
+    /// Bytes received so far.
     pub fn bytes(&self) -> u64 {
         self.files.values().map(|(_, length)| *length).sum()
     }
 
-    /// Bytes that are still to come, once it is known what does. What the replica has alike does not.
+    /// Bytes still to be received, not counting reusable segments. `None` until the manifest has arrived.
     pub fn missing(&self, local: &ReusableSegments) -> Option<u64> {
         let checkpoint = Checkpoint::from_bytes(Bytes::from(self.manifest.clone()), &self.dir).ok()?;
         let proofs = incremental::fingerprints(&checkpoint);
@@ -170,19 +168,19 @@ impl Staging {
         Some(segments.chain(runs).map(|(part, length)| length.saturating_sub(self.received(&part))).sum())
     }
 
-    /// Bytes that are there of a part.
+    /// Bytes received of one part.
     fn received(&self, part: &str) -> u64 {
         part_file(part).and_then(|name| self.files.get(&name)).map_or(0, |(_, length)| *length)
     }
 
-    /// Nothing of it is kept: the room is needed.
+    /// Deletes everything at once, because the disk space is needed.
     pub fn discard(self) {
         if let Err(error) = remove(&self.dir) {
-            tracing::warn!(dir = %self.dir.display(), %error, "what came of a snapshot cannot be removed");
+            tracing::warn!(dir = %self.dir.display(), %error, "cannot remove a partial snapshot");
         }
     }
 
-    /// Takes a piece of a part; pieces of a part come in order.
+    /// Writes a chunk of a part. The chunks of a part must arrive in order.
     pub fn write(&mut self, part: &str, offset: u64, data: &[u8]) -> Result<(), StorageError> {
         if part == MANIFEST_PART {
             if self.manifest.len() + data.len() > MANIFEST_MAX {
@@ -206,7 +204,11 @@ impl Staging {
         }
         let (file, length) = self.files.get_mut(&name).expect("inserted above");
         if offset != *length {
-            return Err(StorageError::corrupt(&path, *length, format!("a piece of byte {offset} came")));
+            return Err(StorageError::corrupt(
+                &path,
+                *length,
+                format!("received an out-of-order chunk for byte {offset}"),
+            ));
         }
         file.write_all_at(data, offset).map_err(StorageError::io("cannot write", &path))?;
         *length += data.len() as u64;
@@ -219,15 +221,15 @@ impl Staging {
         self.chunks.write_all(&record.encode()).map_err(StorageError::io("cannot write", &path))
     }
 
-    /// The part that came in is whole: flushes and tests it. The sender may not know yet that its files are damaged
-    /// (B6).
+    /// Flushes and verifies the current part, which is complete. The sender may not know yet that its files are damaged
+    /// (protocol B6).
     fn complete(&mut self) -> Result<(), StorageError> {
         let Some(name) = self.current.take() else { return Ok(()) };
         let Some((file, length)) = self.files.get(&name) else { return Ok(()) };
         let path = self.dir.join(&name);
         flush(file, &self.dir, &path)?;
         if let Err(damage) = checksums::verify(&path, *length, &mut |_| {}) {
-            // Best effort: what is there of it is tested again before it is used.
+            // Best effort. Anything that remains is verified again before it is used.
             let _ = move_aside(&self.dir);
             return Err(damage);
         }
@@ -240,9 +242,8 @@ impl Staging {
         Ok(())
     }
 
-    /// Checks that everything is there, of this index, and flushes it: to be put in place by [`place`]. If it is not,
-    /// nothing of it is
-    /// kept. What came before the transfer was taken up is read back at this pace.
+    /// Checks that the snapshot is complete and has this index, and flushes it for [`commit`]. On failure it is
+    /// discarded. Files that are not verified yet are read back at the rate of `throttle`.
     pub fn finish(
         self,
         index: u64,
@@ -252,7 +253,7 @@ impl Staging {
         let dir = self.dir.clone();
         let complete = self.check(index, local, throttle);
         if complete.is_err() {
-            // Best effort: another snapshot takes its place.
+            // Best effort. The next snapshot replaces it anyway.
             let _ = move_aside(&dir);
         }
         complete
@@ -267,7 +268,7 @@ impl Staging {
         let wrong = |what: String| StorageError::corrupt(&self.dir, 0, what);
         let checkpoint = Checkpoint::from_bytes(Bytes::from(self.manifest.clone()), &self.dir)?;
         if checkpoint.index != index {
-            return Err(wrong(format!("the files are of index {}, the message of {index}", checkpoint.index)));
+            return Err(wrong(format!("the manifest has index {}, but the message has {index}", checkpoint.index)));
         }
         let proofs = incremental::fingerprints(&checkpoint);
         let segments = checkpoint.segments.iter().map(|f| (incremental::part(f.id), f.length, Some(f.id)));
@@ -282,7 +283,7 @@ impl Staging {
                 return Err(wrong(format!("{part} has {received} bytes of {length}")));
             };
             shared.push(local.file(base, length)?);
-            // They came before it was known to be here.
+            // Part of this segment arrived before it was known to be reusable.
             pieces.extend(part_file(&part).filter(|_| received > 0));
         }
         for name in pieces {
@@ -303,11 +304,11 @@ impl Staging {
     }
 }
 
-/// A snapshot of which nothing is missing.
+/// A snapshot that has been received completely.
 #[derive(Clone, Debug)]
 pub(crate) struct CompleteSnapshot {
     pub checkpoint: Checkpoint,
-    /// Files of the replica that did not come, because they are the same: the new generation names them, too.
+    /// The replica's own segments that were not sent because they are identical. The new generation links to them.
     shared: Vec<PathBuf>,
 }
 
@@ -315,7 +316,7 @@ fn keys_part(id: u64) -> String {
     format!("keys/{id}")
 }
 
-/// Makes what [`Staging::finish`] found whole a new generation, which the checkpoint then names.
+/// Turns the result of [`Staging::finish`] into a new generation, and returns its checkpoint.
 pub(crate) fn commit(
     partitions: &Path,
     group: GroupId,
@@ -329,10 +330,10 @@ pub(crate) fn commit(
         std::fs::remove_file(&path).map_err(StorageError::io("cannot remove", &path))?;
     }
     file::sync_dir(&dir)?;
-    // Only now, when nobody can go on with this transfer any more: he would cut files that are in use.
+    // Link only now that the transfer cannot be resumed, because resuming would truncate files that are in use.
     for file in shared {
         let path = dir.join(file.file_name().unwrap_or_default());
-        // A power cut may have left it there without a record.
+        // A power loss may have left this file without a chunk record.
         let _ = std::fs::remove_file(&path);
         std::fs::hard_link(&file, &path).map_err(StorageError::io("cannot link", &path))?;
     }
@@ -346,13 +347,13 @@ pub(crate) fn commit(
     Ok(checkpoint)
 }
 
-/// A part is flushed with the chunk that takes it over each of these marks.
+/// Whether a chunk crosses a multiple of the flush interval. The file is flushed after such a chunk.
 fn crosses_flush_boundary(from: u64, to: u64) -> bool {
     from / WRITE_BACK_EVERY != to / WRITE_BACK_EVERY
 }
 
-/// If it fails, nobody knows what the system still holds (B3): a later flush would succeed, so nothing may be gone on
-/// with.
+/// Flushes a file, and abandons the transfer if that fails. The state of the page cache is then unknown, and a later
+/// flush would falsely succeed (protocol B3).
 fn flush(file: &File, dir: &Path, path: &Path) -> Result<(), StorageError> {
     file.sync_data().map_err(|error| {
         let _ = move_aside(dir);
@@ -360,9 +361,8 @@ fn flush(file: &File, dir: &Path, path: &Path) -> Result<(), StorageError> {
     })
 }
 
-/// Gone under its name. Its files, hundreds of gigabytes perhaps, are for the thread that owns the group's folder to
-/// take down: at once
-/// they would hold up every flush of the log.
+/// Renames the folder, so that the storage thread can delete it gradually. It may hold hundreds of gigabytes, and
+/// deleting them at once would delay every WAL flush.
 fn move_aside(dir: &Path) -> Result<(), StorageError> {
     match std::fs::rename(dir, unused_name(dir)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -372,20 +372,20 @@ fn move_aside(dir: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// `incoming.<n>` for `incoming`.
+/// Returns an unused path `incoming.<n>`.
 fn unused_name(incoming: &Path) -> PathBuf {
     let free = (0_u32..).map(|n| incoming.with_extension(n.to_string())).find(|path| !path.exists());
     free.expect("some number is free")
 }
 
-/// A snapshot that was put in its place, and that nobody was told of, is set away.
+/// Moves aside a committed generation that was never staged.
 pub(crate) fn abandon(partitions: &Path, group: GroupId, generation: u64) {
     let dir = group_dir(partitions, group);
-    // Best effort: the next start takes down what stays.
+    // Best effort. The next start deletes anything that remains.
     let _ = std::fs::rename(generation_dir(&dir, generation), unused_name(&dir.join(INCOMING)));
 }
 
-/// Folders of a group that were set away, also of one whose replica is quarantined.
+/// The group's folders that were moved aside. This also works for a quarantined replica.
 pub(crate) fn abandoned_dirs(partitions: &Path, group: GroupId) -> Vec<PathBuf> {
     let prefix = format!("{INCOMING}.");
     let is_one = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix));
@@ -403,8 +403,8 @@ fn remove(dir: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// `length of the name u8 | name | offset u64 | length u32 | crc32c of the data u32 | crc32c of all before u32`, little
-/// endian.
+/// One record in the `CHUNKS` file, little endian:
+/// `name length u8 | name | offset u64 | length u32 | CRC32C of the data u32 | CRC32C of the record u32`.
 #[derive(Debug, PartialEq, Eq)]
 struct ChunkRecord {
     part: String,
@@ -413,7 +413,7 @@ struct ChunkRecord {
     crc: u32,
 }
 
-/// Length and checksum of the record that a part is whole, flushed and tested.
+/// A record with this length and checksum marks a part as complete, flushed and verified.
 const END_OF_PART: u32 = 0;
 
 impl ChunkRecord {
@@ -451,17 +451,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_could_not_be_flushed_is_not_gone_on_with() {
+    fn a_transfer_is_not_resumed_after_a_failed_flush() {
         let folder = tempfile::tempdir().expect("a folder");
         let (group, part, transfer) = (GroupId(2), "segment/1", "1 1 2 10 1");
         let mut staging = Staging::begin(folder.path(), group, transfer).expect("begun");
-        // It takes all that is written, and refuses to flush.
+        // `/dev/null` accepts every write and fails every flush.
         let path = staging.dir.join(part_file(part).expect("a part"));
         std::os::unix::fs::symlink("/dev/null", &path).expect("a link");
         let piece = vec![7; usize::try_from(WRITE_BACK_EVERY).expect("fits") / 2];
         staging.write(part, 0, &piece).expect("not flushed yet");
         let error = staging.write(part, piece.len() as u64, &piece).expect_err("the flush fails");
         assert!(error.to_string().contains("cannot flush"), "{error}");
-        assert!(!Staging::is_resumable(&group_dir(folder.path(), group), transfer), "the next attempt begins anew");
+        assert!(!Staging::is_resumable(&group_dir(folder.path(), group), transfer), "the next attempt starts over");
     }
 }

@@ -1,4 +1,4 @@
-//! What readers are given: blocks that never move, never damaged, and good only as long as the segment is there.
+//! Blocks: their boundaries are stable, damage is detected, and views are valid only while their segment exists.
 
 use bytes::Bytes;
 use quorate_proto::ids::{LogIndex, Offset, Term};
@@ -7,7 +7,7 @@ use super::{empty, entry, newest, ten, ReadBlocks, GROUP};
 use crate::storage::partition::PartitionFiles;
 use crate::storage::{BufferPool, SegmentView, StorageError, BLOCK_BYTES};
 
-/// The numbers of the blocks and where each begins and ends, by reading them.
+/// Reads every block, and returns its length and end offset.
 fn spans(view: &SegmentView) -> Vec<(u64, Offset)> {
     let blocks = (0..).map_while(|number| view.block(number));
     let ends = blocks.map(|id| {
@@ -19,7 +19,7 @@ fn spans(view: &SegmentView) -> Vec<(u64, Offset)> {
 }
 
 #[test]
-fn blocks_hold_whole_entries_stay_where_they_are_and_are_found_by_offset() {
+fn blocks_hold_whole_entries_and_keep_their_boundaries() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = PartitionFiles::create(dir.path(), GROUP, 64 << 20).unwrap();
     let append = |files: &mut PartitionFiles, from: u64, to: u64| {
@@ -38,14 +38,14 @@ fn blocks_hold_whole_entries_stay_where_they_are_and_are_found_by_offset() {
         let right = late.iter().position(|(_, end)| offset < *end).unwrap();
         assert_eq!(after.block_of(offset), right, "{offset}");
     }
-    // The index that a closed segment leaves behind, and the one made after a start, cut it in the same places.
+    // An index that is rebuilt after a restart gives the same block boundaries.
     let checkpoint = files.checkpoint(LogIndex(155), Term(2), Bytes::new()).unwrap();
     let (mut again, _) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 64 << 20).unwrap();
     assert_eq!(spans(&again.segment(Offset(7)).unwrap().unwrap()), late);
 }
 
 #[test]
-fn an_answer_holds_whole_batches_within_its_bound_and_one_if_it_must() {
+fn a_read_returns_whole_batches_within_its_limit_or_just_one() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = PartitionFiles::create(dir.path(), GROUP, 1 << 20).unwrap();
     let entries: Vec<_> = ten().into_iter().flat_map(|entry| [empty(entry.index.get()), entry]).collect();
@@ -67,13 +67,13 @@ fn an_answer_holds_whole_batches_within_its_bound_and_one_if_it_must() {
 }
 
 #[test]
-fn what_readers_hold_ends_with_the_segment_and_with_its_good_name() {
+fn views_become_invalid_when_their_segment_is_dropped_or_invalidated() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = PartitionFiles::create(dir.path(), GROUP, 600).unwrap();
     ten().into_iter().for_each(|entry| files.append(&[entry]).unwrap());
     let view = files.segment(Offset(0)).unwrap().unwrap();
     assert!(view.closed && view.valid());
-    assert_eq!(files.read(view.end, 1).unwrap().next, Some(view.end.next().next()), "the next one goes on there");
+    assert_eq!(files.read(view.end, 1).unwrap().next, Some(view.end.next().next()), "the next segment continues there");
     files.invalidate_views();
     assert!(!view.valid());
     let view = files.segment(Offset(0)).unwrap().unwrap();
@@ -83,7 +83,7 @@ fn what_readers_hold_ends_with_the_segment_and_with_its_good_name() {
 }
 
 #[test]
-fn a_damaged_or_shortened_block_is_refused_by_its_place() {
+fn a_damaged_or_truncated_block_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = PartitionFiles::create(dir.path(), GROUP, 1 << 20).unwrap();
     files.append(&ten()).unwrap();

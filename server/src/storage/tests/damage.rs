@@ -1,4 +1,4 @@
-//! Damage at rest: found by reading back, told once, never served or passed on (B6).
+//! Damage on disk is found by the scrub, reported once, and never served or sent to a peer (protocol B6).
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{mpsc, Arc};
@@ -13,7 +13,7 @@ use crate::storage::integrity::checksums;
 use crate::storage::{start_scrub, ScrubSettings, Storage, StorageError, StorageNotice, StorageSettings};
 
 #[test]
-fn a_bit_that_changed_anywhere_is_found_by_reading_back() {
+fn a_flipped_bit_anywhere_fails_verification() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = create(dir.path());
     for entry in ten() {
@@ -35,19 +35,19 @@ fn a_bit_that_changed_anywhere_is_found_by_reading_back() {
             assert!(matches!(found, Err(StorageError::Corrupt { .. })), "byte {at} of {}: {found:?}", file.part);
         }
         std::fs::write(&file.path, &sound[..sound.len() - 1]).unwrap();
-        assert!(checksums::verify(&file.path, file.length, &mut |_| {}).is_err(), "cut off");
+        assert!(checksums::verify(&file.path, file.length, &mut |_| {}).is_err(), "truncated");
         std::fs::remove_file(&file.path).unwrap();
         checksums::verify(&file.path, file.length, &mut |_| {}).expect("replaced meanwhile");
     }
 }
 
 #[test]
-fn damaged_files_are_told_of_once_never_read_never_sent_and_remembered() {
+fn damaged_files_are_reported_once_and_never_served_or_sent() {
     damage_is_found(Duration::from_millis(1), false);
 }
 
 #[test]
-fn files_of_which_a_peer_refused_a_snapshot_are_read_back_without_waiting_for_the_next_pass() {
+fn a_requested_scrub_does_not_wait_for_the_next_pass() {
     damage_is_found(Duration::from_secs(3_600), true);
 }
 
@@ -75,13 +75,13 @@ fn damage_is_found(every: Duration, asked: bool) {
     let StorageNotice::Damaged { group, reason } = told.recv().unwrap() else { panic!("damage") };
     assert!(group == GROUP && reason.contains("fails its checksum"), "{reason}");
     let read = storage.segment(GROUP, Offset(0));
-    assert!(matches!(read, Err(StorageError::Corrupt { .. })), "not even what is sound: {read:?}");
+    assert!(matches!(read, Err(StorageError::Corrupt { .. })), "intact blocks are refused too: {read:?}");
     storage.build_snapshot(GROUP, ReplicaId(3));
     storage.report_damage(GROUP, "again".to_owned());
     storage.stop();
     thread.join().unwrap();
-    assert!(told.try_recv().is_err(), "told once, and no snapshot is made of it");
+    assert!(told.try_recv().is_err(), "one report, and no snapshot");
 
     let again = Storage::open(settings).unwrap().recover(GROUP, Some(checkpoint.to_bytes()));
-    assert!(again.is_err_and(|error| error.to_string().contains("fails its checksum")), "the next start knows");
+    assert!(again.is_err_and(|error| error.to_string().contains("fails its checksum")), "the damage is remembered");
 }

@@ -1,4 +1,4 @@
-//! Where to begin to look for an offset or a time, and that a wrong index is never believed.
+//! The segment index: lookups by offset and time, and rebuilding an invalid index.
 
 use bytes::Bytes;
 use quorate_consensus::node::effect::AppliedEntry;
@@ -8,20 +8,20 @@ use quorate_proto::time::LogTime;
 use super::{entry, newest, ten, ReadBlocks, GROUP};
 use crate::storage::partition::PartitionFiles;
 
-/// Ten entries of two records each, one a second from second 1 on; entries 4 and 5 at the same instant.
+/// Ten entries of two records each, one per second from second 1. Entries 4 and 5 have the same time.
 fn timed() -> Vec<AppliedEntry> {
     let second = |i: u64| i64::try_from(if i == 5 { 4 } else { i } + 1).unwrap() * 1_000_000;
     ten().into_iter().zip(0..).map(|(entry, i)| AppliedEntry { log_time: LogTime(second(i)), ..entry }).collect()
 }
 
-/// The offset before the first record at or after each instant, by looking at every entry.
+/// The offset of the first record at or after `time`, found by a linear scan.
 fn by_linear_scan(entries: &[AppliedEntry], time: LogTime) -> Offset {
     let first = entries.iter().find(|entry| entry.log_time >= time);
     first.map_or(Offset(20), |entry| entry.batches[0].base_offset)
 }
 
 #[test]
-fn an_offset_is_found_by_log_time_in_open_and_closed_segments_and_after_a_start() {
+fn time_lookups_work_in_all_segments_and_after_a_restart() {
     for segment_bytes in [300, 600, 1 << 20] {
         let dir = tempfile::tempdir().unwrap();
         let mut files = PartitionFiles::create(dir.path(), GROUP, segment_bytes).unwrap();
@@ -44,9 +44,9 @@ fn an_offset_is_found_by_log_time_in_open_and_closed_segments_and_after_a_start(
 }
 
 #[test]
-fn an_index_that_is_missing_damaged_or_of_another_length_is_made_anew() {
+fn a_missing_damaged_or_mismatched_index_is_rebuilt() {
     let dir = tempfile::tempdir().unwrap();
-    // So long that an index has many points, and a wrong one would lead astray.
+    // Enough entries for many index points, so that a wrong point would give a wrong result.
     let many: Vec<_> = (0..200).map(|i| entry(6 + i, 2 * i, 2, 4_000)).collect();
     let mut files = PartitionFiles::create(dir.path(), GROUP, 400_000).unwrap();
     for entry in &many {
@@ -73,11 +73,11 @@ fn an_index_that_is_missing_damaged_or_of_another_length_is_made_anew() {
     for at in 0..intact.len() {
         let mut damaged = intact.clone();
         damaged[at] ^= 1 << (at % 8);
-        assert_eq!(made(Some(&damaged)), right, "byte {at} was believed");
-        assert_eq!(made(Some(&intact[..at])), right, "cut at {at}, it was believed");
+        assert_eq!(made(Some(&damaged)), right, "damage at byte {at} went unnoticed");
+        assert_eq!(made(Some(&intact[..at])), right, "truncation at {at} went unnoticed");
     }
     std::fs::write(&path, &intact).unwrap();
-    // One of another length is not even looked at: not that of a segment that was longer, nor of one that grew.
+    // An index for another segment length is ignored.
     let entry = u64::try_from(
         crate::storage::segment::frame::HEADER_LEN + crate::storage::segment::frame::ROW_LEN + 3 + 8 + 4_000,
     )
@@ -85,7 +85,7 @@ fn an_index_that_is_missing_damaged_or_of_another_length_is_made_anew() {
     let shorter =
         crate::storage::segment::index::Index::load_or_build(&file, &segment, length - 20 * entry, false).unwrap();
     assert!(shorter.len() < right.len());
-    // It stays over a start, and a reader finds everything with it.
+    // The index survives a restart, and reads find every offset with it.
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 400_000).unwrap();
     assert!(path.exists());
     for offset in [0, 1, 199, 200, 398] {

@@ -1,4 +1,4 @@
-//! The storage on a real directory: what a checkpoint named is there after any stop, what came later is not.
+//! The storage on a real directory. Checkpointed data survives any stop, and later data is discarded.
 
 use std::io::{Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ mod verify;
 
 const GROUP: GroupId = GroupId(9);
 
-/// Entry `index` with one batch of `records` records from `base` on; its body tells the base offset.
+/// Entry `index`, with one batch of `records` records from `base` on. The body starts with the base offset.
 fn entry(index: u64, base: u64, records: u64, body: usize) -> AppliedEntry {
     let mut bytes = base.to_le_bytes().to_vec();
     bytes.resize(8 + body, 0xab);
@@ -62,7 +62,7 @@ struct Found {
     next: Option<Offset>,
 }
 
-/// Reads as readers do: one block after the other.
+/// Reads block by block, as a catch-up reader does.
 trait ReadBlocks {
     fn segment_at(&mut self, offset: Offset) -> Result<Option<SegmentView>, StorageError>;
 
@@ -108,7 +108,7 @@ fn read_all(files: &mut PartitionFiles, from: u64) -> Vec<u64> {
 }
 
 #[test]
-fn reads_go_on_over_segments_without_gap() {
+fn reads_cross_segments_without_gaps() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = create(dir.path());
     for entry in ten() {
@@ -141,12 +141,12 @@ fn entries_without_records_are_kept_and_not_served() {
 }
 
 #[test]
-fn what_a_checkpoint_named_is_there_and_what_came_later_is_cut_off() {
+fn recovery_keeps_checkpointed_data_and_truncates_the_rest() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = create(dir.path());
     files.append(&ten()[..4]).unwrap();
     let checkpoint = files.checkpoint(LogIndex(9), Term(2), Bytes::from_static(b"state")).unwrap();
-    // Written, never checkpointed: a kill leaves it in the files, also in a segment that the checkpoint does not know.
+    // A crash leaves these uncheckpointed entries in the files, some in a segment that the checkpoint does not list.
     for entry in &ten()[4..] {
         files.append(std::slice::from_ref(entry)).unwrap();
     }
@@ -225,7 +225,7 @@ fn a_newer_checkpoint_schema_is_refused_by_number() {
 }
 
 #[test]
-fn without_a_checkpoint_a_group_begins_empty_whatever_lies_there() {
+fn a_group_without_a_checkpoint_starts_empty_despite_leftover_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = create(dir.path());
     files.append(&ten()).unwrap();
@@ -248,7 +248,7 @@ fn next(notices: &mpsc::Receiver<StorageNotice>) -> StorageNotice {
 }
 
 #[test]
-fn the_thread_reads_what_was_appended_before_and_tells_checkpoints_and_snapshots() {
+fn the_thread_serves_earlier_appends_and_reports_checkpoints_and_snapshots() {
     let dir = tempfile::tempdir().unwrap();
     let (mut handle, notices, thread) = thread(dir.path());
     let waiting = Arc::new(AtomicU64::new(0));
@@ -271,7 +271,7 @@ fn the_thread_reads_what_was_appended_before_and_tells_checkpoints_and_snapshots
 }
 
 #[test]
-fn a_failed_write_is_told_and_nothing_is_written_after_it() {
+fn a_failed_write_is_reported_and_stops_all_further_writes() {
     let dir = tempfile::tempdir().unwrap();
     let (handle, notices, thread) = thread(dir.path());
     let waiting = Arc::new(AtomicU64::new(0));
@@ -279,7 +279,7 @@ fn a_failed_write_is_told_and_nothing_is_written_after_it() {
     handle.build_snapshot(GROUP, ReplicaId(1));
     handle.checkpoint(GROUP, LogIndex(5), Term(1), Bytes::new());
     assert!(matches!(next(&notices), StorageNotice::Checkpointed { .. }));
-    // The folder disappears under the thread: the next segment cannot be made.
+    // With the folder gone, the storage thread cannot create the next segment.
     std::fs::remove_dir_all(dir.path()).unwrap();
     handle.append(GROUP, ten(), &waiting);
     handle.checkpoint(GROUP, LogIndex(15), Term(2), Bytes::new());
@@ -300,18 +300,18 @@ fn newest(dir: &Path, extension: &str) -> PathBuf {
 }
 
 #[test]
-fn the_files_tell_how_far_they_reach_behind_their_checkpoint() {
+fn the_newest_entry_after_the_checkpoint_is_found_in_the_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = create(dir.path());
     assert_eq!(groups(dir.path()).unwrap(), vec![GROUP]);
-    assert!(!holds_entries(dir.path(), GROUP).unwrap(), "a new partition proves nothing");
+    assert!(!holds_entries(dir.path(), GROUP).unwrap(), "a new partition has no entries");
     files.append(&ten()[..4]).unwrap();
     assert_eq!(newest_index(dir.path(), GROUP, None).unwrap(), Some(LogIndex(9)));
     let checkpoint = files.checkpoint(LogIndex(9), Term(2), Bytes::new()).unwrap();
     assert_eq!(
         newest_index(dir.path(), GROUP, Some(&checkpoint)).unwrap(),
         Some(LogIndex::ZERO),
-        "the log covers what it covers"
+        "checkpointed entries are not scanned"
     );
     files.append(&ten()[4..]).unwrap();
     assert_eq!(newest_index(dir.path(), GROUP, Some(&checkpoint)).unwrap(), Some(LogIndex(15)));
@@ -321,9 +321,9 @@ fn the_files_tell_how_far_they_reach_behind_their_checkpoint() {
 }
 
 #[test]
-fn a_flush_that_finds_no_room_is_no_reason_to_try_the_write_again() {
+fn a_flush_that_fails_on_a_full_disk_is_not_retried() {
     let no_room = std::io::Error::from(std::io::ErrorKind::StorageFull);
     let StorageError::Io { source, .. } = StorageError::flush(Path::new("a.segment"))(no_room) else { panic!("io") };
-    assert_ne!(source.kind(), std::io::ErrorKind::StorageFull, "the thread would wait for room and append again");
-    assert!(source.to_string().contains("space"), "the text still says why: {source}");
+    assert_ne!(source.kind(), std::io::ErrorKind::StorageFull, "the thread would wait for disk space and retry");
+    assert!(source.to_string().contains("space"), "the message keeps the cause: {source}");
 }

@@ -1,4 +1,4 @@
-//! Files behind the low watermark, and keys that left their window (W6).
+//! Deleting segments below the low watermark, and key runs that have left the key window (protocol W6).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ fn names(dir: &Path, extension: &str) -> Vec<u64> {
     numbers
 }
 
-/// One entry a segment but for the first, which has two: segments from 0, 4, 8, 12 and 16 on.
+/// A partition with ten entries in several segments.
 fn filled(dir: &Path) -> PartitionFiles {
     let mut files = create(dir);
     ten().chunks(2).for_each(|two| files.append(two).unwrap());
@@ -48,23 +48,23 @@ fn filled(dir: &Path) -> PartitionFiles {
 }
 
 #[test]
-fn segments_behind_the_low_watermark_go_once_the_log_names_a_checkpoint_without_them() {
+fn expired_segments_are_deleted_only_after_a_durable_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let mut trash = Trash::open(dir.path(), Arc::default()).unwrap();
     let mut files = filled(dir.path());
     let all = names(dir.path(), "segment");
     assert!(all.len() >= 3, "{all:?}");
     let old = files.checkpoint(LogIndex(15), Term(2), state(0, 0)).unwrap();
-    // The low watermark lies within the second segment: that one stays.
+    // The low watermark is inside the second segment, so that segment stays.
     let low = all[1] + 1;
     let new = files.checkpoint(LogIndex(16), Term(2), state(low, 0)).unwrap();
     assert_eq!(new.segments.len(), all.len() - 1);
-    assert_eq!(names(dir.path(), "segment"), all, "a start may still look for them");
+    assert_eq!(names(dir.path(), "segment"), all, "a restart may still need them");
     assert!(matches!(files.read(Offset(0), 1), Err(StorageError::BelowFirst { first, .. }) if first == all[1]));
     files.on_checkpoint_durable(LogIndex(15), &mut trash).unwrap();
-    assert_eq!(names(dir.path(), "segment"), all, "that checkpoint names them");
+    assert_eq!(names(dir.path(), "segment"), all, "that checkpoint lists them");
     drop(files);
-    // A crash before the log names the newer one, and one after it.
+    // Crash once before the newer checkpoint is durable, and once after.
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, old, 600).unwrap();
     assert_eq!(read_all(&mut files, 0).len(), 10);
     files.checkpoint(LogIndex(16), Term(2), state(low, 0)).unwrap();
@@ -78,7 +78,7 @@ fn segments_behind_the_low_watermark_go_once_the_log_names_a_checkpoint_without_
 }
 
 #[test]
-fn when_every_record_is_gone_the_next_one_follows_them() {
+fn offsets_continue_after_all_records_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let mut trash = Trash::open(dir.path(), Arc::default()).unwrap();
     let mut files = filled(dir.path());
@@ -96,7 +96,7 @@ fn when_every_record_is_gone_the_next_one_follows_them() {
 }
 
 #[test]
-fn a_survey_tells_ends_sizes_and_times_also_after_a_start() {
+fn a_survey_reports_ends_sizes_and_times_across_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = create(dir.path());
     let timed = |i: u64| AppliedEntry { log_time: LogTime(1_000 + i.cast_signed()), ..entry(6 + i, 2 * i, 2, 100) };
@@ -119,11 +119,11 @@ fn a_survey_tells_ends_sizes_and_times_also_after_a_start() {
     let checkpoint = files.checkpoint(LogIndex(11), Term(2), state(0, 0)).unwrap();
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 600).unwrap();
     files.roll().unwrap();
-    assert_eq!(names(dir.path(), "index"), names(dir.path(), "segment"), "also of the one that nobody read");
+    assert_eq!(names(dir.path(), "index"), names(dir.path(), "segment"), "even an unread segment gets an index");
 }
 
 #[test]
-fn the_survey_of_a_start_reads_no_entry_of_the_open_segment_but_its_first() {
+fn the_startup_survey_reads_only_the_first_entry_of_the_open_segment() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = PartitionFiles::create(dir.path(), GROUP, 1 << 20).unwrap();
     let timed = |i: u64| AppliedEntry { log_time: LogTime(1_000 + i.cast_signed()), ..entry(6 + i, 2 * i, 2, 100) };
@@ -138,10 +138,10 @@ fn the_survey_of_a_start_reads_no_entry_of_the_open_segment_but_its_first() {
     std::fs::write(&path, bytes).unwrap();
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 1 << 20).unwrap();
     assert_eq!(files.survey(Offset(0)).unwrap().oldest, Some(LogTime(1_000)));
-    assert!(files.survey(Offset(2)).is_err(), "whoever reads the others notices");
+    assert!(files.survey(Offset(2)).is_err(), "reading the other entries finds the damage");
 }
 
-/// A run of more than 8 MiB: it fills a file.
+/// A key run of more than 8 MiB, which fills a file.
 fn large_run(index: u64) -> AppliedEntry {
     let item =
         |n: u64| KeyItem { key: KeyHash(((index << 32) | n).into()), payload: PayloadHash(n), offset: Offset(n) };
@@ -151,7 +151,7 @@ fn large_run(index: u64) -> AppliedEntry {
 }
 
 #[test]
-fn files_of_keys_that_left_the_window_go_and_the_others_are_read_at_the_start() {
+fn expired_key_runs_are_deleted_and_the_others_load_at_startup() {
     let dir = tempfile::tempdir().unwrap();
     let mut trash = Trash::open(dir.path(), Arc::default()).unwrap();
     let mut files = create(dir.path());
@@ -165,7 +165,7 @@ fn files_of_keys_that_left_the_window_go_and_the_others_are_read_at_the_start() 
     assert_eq!(runs.len(), 1, "a file of keys that the index holds is not read");
     let (mut files, runs) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 600).unwrap();
     assert_eq!(runs.len(), 2);
-    // No key is left in the window: the newest file stays for its number.
+    // The key window is empty. The newest file stays, to preserve the numbering.
     files.checkpoint(LogIndex(10), Term(2), state(0, 0)).unwrap();
     files.on_checkpoint_durable(LogIndex(10), &mut trash).unwrap();
     assert_eq!(names(dir.path(), "keys"), [3]);
@@ -186,7 +186,7 @@ fn the_thread_surveys_rolls_and_removes_a_whole_partition() {
     handle.remove(GROUP);
     assert!(matches!(next(&told), StorageNotice::Removed { group } if group == GROUP));
     assert!(!dir.path().join(GROUP.get().to_string()).exists());
-    // What comes late of a group that is gone concerns nobody.
+    // Late commands for a removed group are ignored.
     handle.checkpoint_durable(GROUP, LogIndex(15));
     handle.survey(GROUP, Offset(0));
     handle.stop();

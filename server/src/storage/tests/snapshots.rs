@@ -1,5 +1,4 @@
-//! Snapshots on their way in: taken up again where they broke off, whole before they count, and only what is missing
-//! travels.
+//! Receiving snapshots: resuming a transfer, committing only complete ones, and skipping segments that the replica has.
 
 use std::sync::{mpsc, Arc};
 use std::time::Duration;
@@ -16,7 +15,7 @@ use crate::storage::snapshot::staging::{commit, Staging};
 use crate::storage::trash::Trash;
 use crate::storage::{snapshot_parts, Storage, StorageError, StorageNotice, StorageSettings};
 
-/// A snapshot as it would travel: parts cut in two.
+/// Transfers a snapshot in two chunks per part, and skips the chunks that were already received.
 fn transfer_all(files: &PartitionFiles, into: &mut Staging) {
     let (checkpoint, parts) = files.snapshot().unwrap();
     for part in snapshot_parts(&checkpoint, &parts).unwrap() {
@@ -41,7 +40,7 @@ fn transfer_all(files: &PartitionFiles, into: &mut Staging) {
 }
 
 #[test]
-fn a_snapshot_that_broke_off_goes_on_behind_the_last_chunk_that_reads_back() {
+fn an_interrupted_transfer_resumes_after_the_last_valid_chunk() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut source = create(from.path());
     source.append(&ten()).unwrap();
@@ -53,12 +52,12 @@ fn a_snapshot_that_broke_off_goes_on_behind_the_last_chunk_that_reads_back() {
     let held = |there: &[(String, u64)], part: &str| there.iter().find(|(name, _)| name == part).map_or(0, |p| p.1);
     assert!(held(&all, "segment/0") > 0 && held(&all, "keys/0") > 0, "{all:?}");
     drop(staging);
-    // The receiver starts again: nothing is lost, and a replica without a checkpoint leaves it alone.
+    // The receiver restarts. Recreating a replica without a checkpoint keeps the partial snapshot.
     drop(create(to.path()));
     let staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     assert_eq!(whole(&staging), all);
     drop(staging);
-    // The last part was never flushed: a damaged chunk of it is received again.
+    // The last part was never flushed, so its damaged chunk is received again.
     let damage = |name: &str| {
         let path = to.path().join(GROUP.get().to_string()).join("incoming").join(name);
         let mut bytes = std::fs::read(&path).unwrap();
@@ -73,8 +72,8 @@ fn a_snapshot_that_broke_off_goes_on_behind_the_last_chunk_that_reads_back() {
     transfer_all(&source, &mut staging);
     assert_eq!(whole(&staging), all);
     drop(staging);
-    // What was tested when it was whole is not read back in the end: that takes hours where it is large. Whoever reads
-    // it tests it.
+    // A part that was verified on completion is not read back on resume, which could take hours. Readers verify it
+    // later.
     damage(&crate::storage::snapshot::parts::part_file("segment/0").unwrap());
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     assert_eq!(whole(&staging), all);
@@ -91,10 +90,10 @@ fn a_snapshot_that_broke_off_goes_on_behind_the_last_chunk_that_reads_back() {
 }
 
 #[test]
-fn the_next_snapshot_brings_only_what_the_replica_does_not_have() {
+fn an_incremental_snapshot_transfers_only_the_missing_segments() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (mut source, mut target) = (create(from.path()), create(to.path()));
-    // However many entries come at once, the segments are the same.
+    // The segment boundaries do not depend on how the appends are batched.
     ten()[..8].chunks(3).for_each(|some| source.append(some).unwrap());
     target.append(&ten()[..8]).unwrap();
     target.checkpoint(LogIndex(13), Term(2), Bytes::new()).unwrap();
@@ -106,14 +105,13 @@ fn the_next_snapshot_brings_only_what_the_replica_does_not_have() {
     staging.write("manifest", 0, &checkpoint.to_bytes()).unwrap();
     let (_, files) = source.snapshot().unwrap();
     let missing: Vec<_> = files.iter().filter(|file| !alike(&file.part)).collect();
-    assert!(missing.len() < files.len(), "nothing is alike");
+    assert!(missing.len() < files.len(), "no segment is reusable");
     assert_eq!(staging.missing(&own), Some(missing.iter().map(|file| file.length).sum()));
     for file in missing {
         let bytes = std::fs::read(&file.path).unwrap();
         staging.write(&file.part, 0, &bytes[..usize::try_from(file.length).unwrap()]).unwrap();
     }
-    // The process ends before it is put in place, and the next one goes on with it: the files that are in use stay as
-    // they are.
+    // The process exits before the commit, and the next one resumes. The files in use must stay unchanged.
     staging.finish(15, &own, &mut ReadPacer::new(u64::MAX)).unwrap();
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     staging.write("manifest", 0, &checkpoint.to_bytes()).unwrap();
@@ -132,7 +130,7 @@ fn the_next_snapshot_brings_only_what_the_replica_does_not_have() {
 }
 
 #[test]
-fn a_snapshot_is_put_in_place_by_the_thread_that_made_the_replica_s_folder() {
+fn a_snapshot_is_committed_only_after_its_group_is_opened() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut source = create(from.path());
     source.append(&ten()).unwrap();
@@ -148,11 +146,11 @@ fn a_snapshot_is_put_in_place_by_the_thread_that_made_the_replica_s_folder() {
     let whole = receive();
     assert!(
         matches!(storage.commit_snapshot(GROUP, whole.clone()), Err(StorageError::UnknownGroup(_))),
-        "it would be removed again"
+        "opening the group would delete it"
     );
     storage.open(GROUP);
     let staged = storage.commit_snapshot(GROUP, whole).unwrap();
-    assert_eq!(staged.generation, 1, "beside the empty one that it was made with");
+    assert_eq!(staged.generation, 1, "generation 0 is the replica's initial one");
     storage.staged(GROUP, staged);
     storage.install(GROUP, LogIndex(15), Bytes::new());
     assert!(matches!(told.recv().unwrap(), StorageNotice::Installed { .. }));
@@ -162,7 +160,7 @@ fn a_snapshot_is_put_in_place_by_the_thread_that_made_the_replica_s_folder() {
 }
 
 #[test]
-fn a_received_snapshot_that_nobody_installs_is_taken_down() {
+fn a_refused_snapshot_is_deleted() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut source = create(from.path());
     source.append(&ten()).unwrap();
@@ -185,9 +183,9 @@ fn a_received_snapshot_that_nobody_installs_is_taken_down() {
         place
     };
     let (first, second) = (receive(), receive());
-    // Both are told to the core, one after the other, and it wants neither.
+    // The core hears of both copies, and refuses one after the other.
     storage.discard(GROUP, LogIndex(15));
-    assert!(storage.segment(GROUP, Offset(0)).unwrap().is_none(), "answered once the command before is done");
+    assert!(storage.segment(GROUP, Offset(0)).unwrap().is_none(), "this read waits for the discard");
     assert!(!first.exists() && second.exists(), "the newer copy may still be installed");
     storage.discard(GROUP, LogIndex(15));
     assert!(storage.segment(GROUP, Offset(0)).unwrap().is_none());
@@ -197,7 +195,7 @@ fn a_received_snapshot_that_nobody_installs_is_taken_down() {
 }
 
 #[test]
-fn another_snapshot_begins_anew() {
+fn a_different_snapshot_starts_over() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut source = create(from.path());
     source.append(&ten()).unwrap();
@@ -211,7 +209,7 @@ fn another_snapshot_begins_anew() {
 }
 
 #[test]
-fn a_snapshot_takes_the_place_of_the_files_and_the_old_ones_stay_until_then() {
+fn the_old_generation_stays_intact_until_a_snapshot_replaces_it() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut source = create(from.path());
     source.append(&ten()[..6]).unwrap();
@@ -232,10 +230,10 @@ fn a_snapshot_takes_the_place_of_the_files_and_the_old_ones_stay_until_then() {
     .unwrap();
     assert_eq!(staged.index, 11);
     assert!(staged.generation > old.generation);
-    // A crash now: the log still names the old generation, which is whole.
+    // After a crash here, the WAL still names the old generation, which is complete.
     let (mut kept, _) = PartitionFiles::open(to.path(), GROUP, old, 600).unwrap();
     assert_eq!(read_all(&mut kept, 0), [0]);
-    // A crash after the log named the new one.
+    // After a later crash, the WAL names the new generation.
     let (mut installed, keys) = PartitionFiles::open(to.path(), GROUP, staged, 600).unwrap();
     assert_eq!(read_all(&mut installed, 0), [0, 2, 4, 6, 8, 10]);
     assert_eq!(keys.len(), 6);
@@ -245,7 +243,7 @@ fn a_snapshot_takes_the_place_of_the_files_and_the_old_ones_stay_until_then() {
 }
 
 #[test]
-fn a_snapshot_with_a_part_missing_is_not_taken() {
+fn an_incomplete_snapshot_is_rejected() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut source = create(from.path());
     source.append(&ten()).unwrap();
@@ -262,5 +260,5 @@ fn a_snapshot_with_a_part_missing_is_not_taken() {
         .to_string()
         .contains("segment/0 has 5 bytes"));
     let again = Staging::begin(to.path(), GROUP, "node-1 1 2 11 2").unwrap();
-    assert_eq!(again.received_parts(), [], "what is whole and wrong is thrown away");
+    assert_eq!(again.received_parts(), [], "an invalid snapshot is discarded");
 }

@@ -1,6 +1,5 @@
-//! Reading back over the digest chain: every change on the disk is told by its offsets, and equal logs have equal
-//! digests wherever
-//! their segments begin.
+//! Verification with the digest chain. Every change on disk is reported with its offsets, and equal logs have equal
+//! digests whatever their segment boundaries.
 
 use std::ops::ControlFlow;
 
@@ -19,7 +18,7 @@ fn chained(entries: Vec<AppliedEntry>) -> Vec<AppliedEntry> {
     entries.into_iter().map(chain).collect()
 }
 
-/// Ten entries of two records; closed segments hold `per_segment` bytes.
+/// A partition with ten entries of two records, in segments of `per_segment` bytes.
 fn stored(dir: &Path, per_segment: u64) -> PartitionFiles {
     let mut files = PartitionFiles::create(dir, GROUP, per_segment).unwrap();
     for entry in chained(ten()) {
@@ -56,7 +55,7 @@ fn equal_logs_have_equal_digests_wherever_their_segments_begin() {
     let (one, other) = (one.flush().unwrap(), other.flush().unwrap());
     let (digests, faults) = read(&one, ALL);
     assert_eq!((digests.len(), &faults), (11, &vec![]), "at 0 and after each batch");
-    assert_eq!(digests.last().map(|(_, digest)| *digest), one.digest, "as the machine has it");
+    assert_eq!(digests.last().map(|(_, digest)| *digest), one.digest, "it matches the state machine");
     assert_eq!(read(&other, ALL), (digests.clone(), vec![]));
     let seldom = VerifyRange { digest_interval: 7, ..ALL };
     let offsets = |reading| read(&one, reading).0.iter().map(|(offset, _)| *offset).collect::<Vec<_>>();
@@ -65,7 +64,7 @@ fn equal_logs_have_equal_digests_wherever_their_segments_begin() {
 }
 
 #[test]
-fn a_bit_that_changed_is_told_by_the_offsets_of_its_entry_and_hides_nothing_behind_it() {
+fn a_flipped_bit_is_reported_by_offset_and_later_segments_still_verify() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = stored(dir.path(), 600);
     files.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
@@ -81,8 +80,8 @@ fn a_bit_that_changed_is_told_by_the_offsets_of_its_entry_and_hides_nothing_behi
         assert_eq!(faults.len(), 1, "byte {at}: {faults:?}");
         assert!(faults[0].from < faults[0].to && faults[0].what.contains("at byte"), "{faults:?}");
         let (from, to) = (faults[0].from.get(), faults[0].to.get());
-        assert!(digests.iter().all(|found| whole.contains(found)), "no wrong digest is told");
-        assert!(digests.iter().any(|(offset, _)| *offset > to), "{from}..{to}: the next segment counts again");
+        assert!(digests.iter().all(|found| whole.contains(found)), "no wrong digest is reported");
+        assert!(digests.iter().any(|(offset, _)| *offset > to), "{from}..{to}: digests resume at the next segment");
     }
     std::fs::remove_file(path).unwrap();
     let (_, faults) = read(&all, ALL);
@@ -90,7 +89,7 @@ fn a_bit_that_changed_is_told_by_the_offsets_of_its_entry_and_hides_nothing_behi
 }
 
 #[test]
-fn damaged_and_missing_files_of_idempotency_keys_are_told() {
+fn damaged_and_missing_key_runs_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = stored(dir.path(), 600);
     let all = files.flush().unwrap();
@@ -108,11 +107,11 @@ fn damaged_and_missing_files_of_idempotency_keys_are_told() {
 }
 
 #[test]
-fn records_that_were_never_applied_are_noticed_although_every_checksum_fits() {
+fn foreign_records_with_valid_checksums_fail_the_digest_check() {
     let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut files = stored(dir.path(), 600);
     files.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
-    // The same places and lengths, other records.
+    // Different records with the same offsets and lengths.
     let mut others = PartitionFiles::create(other.path(), GROUP, 600).unwrap();
     for mut entry in ten() {
         let body = entry.batches[0].body.iter().map(|byte| byte ^ 1).collect::<Vec<u8>>();
@@ -127,7 +126,7 @@ fn records_that_were_never_applied_are_noticed_although_every_checksum_fits() {
 }
 
 #[test]
-fn an_index_that_fits_its_segment_and_leads_astray_is_noticed() {
+fn a_wrong_index_with_a_valid_checksum_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = stored(dir.path(), 300);
     files.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
@@ -137,11 +136,11 @@ fn an_index_that_fits_its_segment_and_leads_astray_is_noticed() {
     astray.add(Offset(3), LogTime(1), 77);
     astray.store(&paths[0], length);
     let (_, faults) = read(&files.flush().unwrap(), ALL);
-    assert!(faults.len() == 1 && faults[0].what.contains("leads to wrong places"), "{faults:?}");
+    assert!(faults.len() == 1 && faults[0].what.contains("points to wrong positions"), "{faults:?}");
 }
 
 #[test]
-fn the_chain_begins_where_old_segments_end_also_after_a_start() {
+fn the_digest_chain_survives_retention_and_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = stored(dir.path(), 600);
     let checkpoint = files.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();

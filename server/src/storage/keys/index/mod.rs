@@ -30,18 +30,18 @@ use store::Store;
 /// A notice for the shell. Groups are named by their storage IDs.
 #[derive(Debug)]
 pub enum KeyNotice {
-    /// A table is in the index.
+    /// A table of keys has been stored in the index.
     Indexed {
         /// The group.
         group: GroupId,
-        /// Where its keys lie.
+        /// The locations of its keys.
         block: Arc<KeyBlock>,
     },
-    /// What was asked for.
+    /// A lookup has finished.
     Found {
         /// The group.
         group: GroupId,
-        /// Which question.
+        /// The lookup's ID.
         lookup: KeyLookupId,
         /// The keys.
         found: KeyIndexResults,
@@ -67,11 +67,11 @@ type Blocks = BTreeMap<(GroupId, BlockId), Arc<KeyBlock>>;
 struct Inner {
     store: Store,
     blocks: RwLock<Blocks>,
-    /// Spreads the keys of blocks that are rebuilt. No client knows it.
+    /// The hash seed for rebuilt blocks. Clients do not know it.
     seed: u64,
 }
 
-/// Hands work to the index.
+/// Sends jobs to the key index.
 #[derive(Clone)]
 pub struct KeyIndex {
     inner: Arc<Inner>,
@@ -79,7 +79,7 @@ pub struct KeyIndex {
     finds: Sender<LookupJob>,
 }
 
-/// What waits until the threads run ([`KeyIndexWorkers::start`]).
+/// The job queues, until [`KeyIndexWorkers::start`] starts their threads.
 pub struct KeyIndexWorkers {
     index: KeyIndex,
     puts: Receiver<WriteJob>,
@@ -113,11 +113,11 @@ impl KeyIndex {
         let block = match self.inner.store.block(group, name) {
             Some(block) => block,
             None => {
-                tracing::info!(%group, from = %name.from, through = %name.through, "key index: made again out of key runs");
+                tracing::info!(%group, from = %name.from, through = %name.through, "key index: rebuilding a block from the key runs");
                 metrics::counter!("quorate_key_blocks_rebuilt_total").increment(1);
                 let (block, keys) =
                     KeyBlock::rebuild(name, runs()?, self.inner.seed).ok_or_else(|| mismatch_error(group))?;
-                // Not stored, it is rebuilt when it is asked for.
+                // If the write fails, the block is rebuilt again on the next lookup.
                 self.inner.store.put(group, &block, &keys);
                 block
             }
@@ -125,12 +125,12 @@ impl KeyIndex {
         Ok(self.inner.register(group, block))
     }
 
-    /// Stores the keys of a table; then [`KeyNotice::Indexed`].
+    /// Stores the keys of a table. The index answers with [`KeyNotice::Indexed`].
     pub fn put(&self, group: GroupId, table: Arc<KeyTable>) {
         let _ = self.puts.send(WriteJob::Table { group, table });
     }
 
-    /// Looks keys up; then [`KeyNotice::Found`].
+    /// Looks up keys. The index answers with [`KeyNotice::Found`].
     pub fn find(&self, group: GroupId, lookup: KeyLookupId, places: Vec<KeyLocation>) {
         let _ = self.finds.send(LookupJob { group, lookup, places });
     }
@@ -142,7 +142,7 @@ impl KeyIndex {
         }
     }
 
-    /// The group's data are deleted.
+    /// Removes all blocks of a deleted group.
     pub fn remove_group(&self, group: GroupId) {
         if self.inner.has_blocks(group) {
             let _ = self.puts.send(WriteJob::RemoveGroup { group });
@@ -150,8 +150,8 @@ impl KeyIndex {
     }
 }
 
-/// The runs of a block's entries do not hold what its checkpoint says.
+/// The error for key runs that do not match the block in the checkpoint.
 fn mismatch_error(group: GroupId) -> StorageError {
-    let what = "they hold other keys than its checkpoint says";
+    let what = "the keys do not match the checkpoint";
     StorageError::corrupt(Path::new(&format!("key runs of {group}")), 0, what)
 }

@@ -1,9 +1,9 @@
 //! One sled database for all partitions of the node.
 //!
 //! ```text
-//!   "b" group block                 that something of the block may be here: written first, removed last
-//!   "k" group block number u32      keys by place, 448 in each, and a checksum
-//!   "s" group block number u32      what stays in memory of the block, in pieces: written last, removed first
+//!   "b" group block                 marker: parts of the block may exist; written first, removed last
+//!   "k" group block number u32      a page of 448 keys in slot order, and a checksum
+//!   "s" group block number u32      a chunk of the block's in-memory summary; written last, removed first
 //! ```
 //! Numbers in keys are big-endian. sled panics on some kinds of damage. The exit status then tells the next start to
 //! discard the index. After any error that sled returns, the index is discarded at once.
@@ -16,23 +16,22 @@ use quorate_consensus::partition::{BlockId, BlockName, IndexedKey, KeyBlock, Key
 use quorate_proto::control::DiskSpace;
 use quorate_proto::ids::GroupId;
 
-/// sled's default of 1 GiB is for a database on its own.
+/// sled's default of 1 GiB is meant for a dedicated database.
 const CACHE_BYTES: u64 = 32 << 20;
-/// Keys of one value, 16 KiB. sled writes values together with their neighbours, again and again; from this size on
-/// they get files of
-/// their own, which its cleaning leaves alone. That takes half the processor time that values of 4 KiB take.
+/// Keys per page, about 16 KiB. sled repeatedly rewrites small values together with their neighbours. From this size on
+/// they get their own files, which its cleaner skips. That halves the CPU time compared with pages of 4 KiB.
 const PAGE_KEYS: usize = 448;
-/// A piece of a summary. sled writes up to 16 neighbours at once.
+/// The size of a summary chunk. sled writes up to 16 neighbouring values at once.
 const SUMMARY_CHUNK_BYTES: usize = 4_096;
-/// So much is written before it is flushed: what a crash takes is rebuilt, and a flush makes those of the log wait.
+/// Flush after this many bytes. Blocks lost in a crash are rebuilt, and every flush delays the WAL's flushes.
 const FLUSH_BYTES: u64 = 16 << 20;
 const CHECKSUM_LEN: usize = 4;
 
 pub(super) struct Store {
     dir: PathBuf,
-    /// Number of the room on the disks: what can be rebuilt takes none of the last.
+    /// The disk space level. The index can be rebuilt, so it is not written while space is low.
     space_level: Arc<AtomicU32>,
-    /// `None`: nothing was put in yet, or the disk takes nothing.
+    /// `None` if nothing has been stored yet, or if the database cannot be opened.
     db: RwLock<Option<sled::Db>>,
     unflushed: AtomicU64,
 }
@@ -56,10 +55,10 @@ fn connect(dir: &Path) -> sled::Result<sled::Db> {
 }
 
 impl Store {
-    /// What is there, unless it is distrusted. A node whose keys all fit into memory has none.
+    /// Opens the existing database, or deletes it if `discard` is set. A node whose keys all fit in memory has none.
     pub fn open(dir: &Path, discard: bool, space_level: Arc<AtomicU32>) -> Self {
         if discard && dir.exists() {
-            tracing::warn!("the last process ended by a panic: the key index is made anew");
+            tracing::warn!("the previous process panicked; rebuilding the key index");
             let _ = std::fs::remove_dir_all(dir);
         }
         let store = Self { dir: dir.to_owned(), space_level, db: RwLock::new(None), unflushed: AtomicU64::new(0) };
@@ -74,31 +73,33 @@ impl Store {
         if db.is_none() {
             *db = connect(&self.dir)
                 .or_else(|error| {
-                    tracing::warn!(%error, "the key index cannot be read: it is made anew");
+                    tracing::warn!(%error, "cannot open the key index; rebuilding it");
                     let _ = std::fs::remove_dir_all(&self.dir);
                     connect(&self.dir)
                 })
-                .inspect_err(|error| tracing::warn!(%error, "no key index: keys are read out of their runs"))
+                .inspect_err(
+                    |error| tracing::warn!(%error, "cannot create the key index; reading keys from the key runs"),
+                )
                 .ok();
         }
     }
 
-    /// After an error nothing here is good for anything.
+    /// Discards the database, because it cannot be trusted after an error.
     fn reset(&self, error: &sled::Error) {
-        tracing::warn!(%error, "the key index failed: it is made anew");
+        tracing::warn!(%error, "the key index failed; rebuilding it");
         metrics::counter!("quorate_key_index_failures_total").increment(1);
         *self.db.write().unwrap_or_else(PoisonError::into_inner) = None;
         let _ = std::fs::remove_dir_all(&self.dir);
         self.connect();
     }
 
-    /// `None` also if it fails.
+    /// Runs `act` on the database. Returns `None` if there is no database or `act` fails.
     fn with<T>(&self, act: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Option<T> {
         let result = act(self.db.read().unwrap_or_else(PoisonError::into_inner).as_ref()?);
         result.inspect_err(|error| self.reset(error)).ok()
     }
 
-    /// Stores a block. False if it is not there afterwards.
+    /// Stores a block. Returns false if it could not be stored.
     pub fn put(&self, group: GroupId, block: &KeyBlock, keys: &SortedKeys) -> bool {
         if DiskSpace::from_number(self.space_level.load(Ordering::Relaxed)) != DiskSpace::Sufficient {
             return false;
@@ -107,7 +108,7 @@ impl Store {
         let id = block.name().id;
         let stored = self.with(|db| {
             db.insert(key(b'b', group, id), &block.name().through.get().to_be_bytes())?;
-            // Of an earlier one, whose places were others.
+            // Remove the summary of an earlier version of the block, whose keys had other locations.
             remove(db, key(b's', group, id))?;
             for (number, page) in keys.chunks(PAGE_KEYS).enumerate() {
                 let name = numbered(key(b'k', group, id), number);
@@ -126,7 +127,7 @@ impl Store {
         true
     }
 
-    /// What stays in memory of a block, if it is here and no other one.
+    /// Loads a block's in-memory summary, if it is stored and matches `name`.
     pub fn block(&self, group: GroupId, name: &BlockName) -> Option<KeyBlock> {
         let bytes = self.with(|db| {
             let mut bytes = Vec::new();
@@ -138,7 +139,7 @@ impl Store {
         KeyBlock::from_bytes(bytes).filter(|block| block.name() == name)
     }
 
-    /// The key at a place, if it can be read.
+    /// Reads the key at a location. `None` if it is missing or damaged.
     pub fn key(&self, group: GroupId, block: &KeyBlock, place: KeyLocation) -> Option<IndexedKey> {
         let at = place.slot as usize;
         let name = numbered(key(b'k', group, place.block), at / PAGE_KEYS);
@@ -153,7 +154,7 @@ impl Store {
             .filter(|found| block.may_hold(place, found.item.key))
     }
 
-    /// Removes a block, in pieces; what a crash leaves of it the next start sweeps.
+    /// Removes a block. This is not atomic, so the next start sweeps up what a crash leaves.
     pub fn remove_block(&self, group: GroupId, id: BlockId) {
         self.with(|db| {
             for kind in [b's', b'k', b'b'] {
@@ -163,7 +164,7 @@ impl Store {
         });
     }
 
-    /// Every block of which something may be here.
+    /// Lists every block of which any part may be stored.
     pub fn blocks(&self) -> Vec<(GroupId, BlockId)> {
         let word = |key: &[u8], at: usize| Some(u64::from_be_bytes(key.get(at..at + 8)?.try_into().ok()?));
         let found = self.with(|db| {
@@ -173,7 +174,7 @@ impl Store {
         found.unwrap_or_default()
     }
 
-    /// Makes what was put in outlive the process.
+    /// Makes all stored blocks durable.
     pub fn flush(&self) {
         self.unflushed.store(0, Ordering::Relaxed);
         self.with(|db| db.flush());
@@ -187,7 +188,7 @@ fn remove(db: &sled::Db, prefix: [u8; 17]) -> sled::Result<()> {
     Ok(())
 }
 
-/// Over the page, its name, and how its block is spread: a page of another order is as bad as a damaged one.
+/// Covers the page, its name and the block's seed, so that a page from another key order counts as damaged.
 fn checksum(name: &[u8], seed: u64, keys: &[u8]) -> [u8; CHECKSUM_LEN] {
     crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(name), &seed.to_le_bytes()), keys).to_le_bytes()
 }

@@ -1,4 +1,4 @@
-//! The index with the storage that can make it again, on a real directory.
+//! The key index together with the storage that rebuilds it, on a real directory.
 
 use std::path::Path;
 use std::sync::mpsc::{channel, Receiver};
@@ -18,10 +18,10 @@ use super::*;
 use crate::storage::{Checkpoint, Storage, StorageHandle, StorageNotice, StorageSettings};
 
 const GROUP: GroupId = GroupId(9);
-/// Keys of one entry: more than a value of the store holds.
+/// Keys per entry.
 const KEYS: u64 = 300;
 
-/// A state machine whose keys all go into the index, and what it works with.
+/// A state machine that spills all its keys to the index, with its storage.
 struct Node {
     machine: Partition,
     storage: StorageHandle,
@@ -33,7 +33,7 @@ struct Node {
 }
 
 impl Node {
-    /// Starts where `checkpoint` left it.
+    /// Starts from `checkpoint`, or empty.
     fn start(dir: &Path, checkpoint: Option<&Checkpoint>) -> Self {
         let (index, work) = KeyIndex::open(&dir.join("index"), false, Arc::default());
         let settings = StorageSettings { partitions: dir.join("partitions"), segment_bytes: 1 << 20 };
@@ -75,7 +75,7 @@ impl Node {
         let index = self.machine.applied().0.next();
         let applied = self.machine.apply_as::<Production>(index, Term(2), &entry, &old).unwrap();
         self.storage.append(GROUP, vec![applied.entry], &Arc::default());
-        let table = self.machine.keys_to_spill(0).expect("none is to stay in memory");
+        let table = self.machine.keys_to_spill(0).expect("all keys are spilled");
         self.index.put(GROUP, table);
         let KeyNotice::Indexed { block, .. } = self.notice() else { panic!("the table is in the index") };
         assert!(self.machine.on_keys_indexed(block));
@@ -90,7 +90,7 @@ impl Node {
         checkpoint
     }
 
-    /// Every key is where it was, and a key that never was is not there.
+    /// Asserts that a sample of the first `keys` keys has the right offsets, and that the next key is unseen.
     fn knows(&self, keys: u64) {
         for key in (0..keys).step_by(97).chain([keys - 1, keys]) {
             let asked = KeyToResolve { key: key_hash(key.to_string().as_bytes()), created_at: LogTime::ZERO };
@@ -98,7 +98,7 @@ impl Node {
                 self.index.find(GROUP, KeyLookupId(key), places);
                 let KeyNotice::Found { lookup: question, found, .. } = self.notice() else { panic!("an answer") };
                 assert_eq!(question, KeyLookupId(key));
-                self.machine.key_outcome(&asked, &found).expect("nothing more to ask")
+                self.machine.key_outcome(&asked, &found).expect("one lookup is enough")
             });
             match fate {
                 KeyStatus::Committed(offset, _) => assert_eq!(offset, Offset(key)),
@@ -111,14 +111,14 @@ impl Node {
         self.storage.stop();
         self.thread.join().unwrap();
         drop(self.index);
-        // They hold the database until they are done.
+        // The threads keep the database open until they exit.
         self.threads.into_iter().for_each(|thread| thread.join().unwrap());
     }
 }
 
-/// Changes a byte in every value of this kind.
+/// Flips a bit in every value of this kind.
 fn damage(dir: &Path, kind: &[u8]) {
-    // A thread of the database's own may hold its lock for an instant after it was dropped.
+    // A background thread of sled may hold the lock briefly after the database was dropped.
     let db = loop {
         match sled::open(dir.join("index")) {
             Err(sled::Error::Io(error)) if error.to_string().contains("could not acquire lock") => {
@@ -139,7 +139,7 @@ fn damage(dir: &Path, kind: &[u8]) {
 }
 
 #[test]
-fn keys_answer_the_same_after_a_start_and_when_the_index_is_damaged_or_gone() {
+fn lookups_survive_a_restart_and_a_damaged_or_missing_index() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Node::start(dir.path(), None);
     (0..4).for_each(|number| node.apply(number));
@@ -161,24 +161,24 @@ fn keys_answer_the_same_after_a_start_and_when_the_index_is_damaged_or_gone() {
 }
 
 #[test]
-fn a_checkpoint_that_the_index_does_not_know_loses_nothing_and_what_none_names_is_swept() {
+fn blocks_that_no_checkpoint_lists_are_swept_at_startup() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Node::start(dir.path(), None);
     (0..2).for_each(|number| node.apply(number));
     let checkpoint = node.checkpoint();
-    // In the index, and in no checkpoint: a kill now, and the log is applied again.
+    // This entry is in the index but not in the checkpoint, as after a crash.
     node.apply(2);
     node.stop();
     let mut node = Node::start(dir.path(), Some(&checkpoint));
     node.knows(2 * KEYS);
-    // Another entry than before, so that its block is another one.
+    // Apply a different entry than before, so that it gets a different block.
     node.apply(3);
     assert_eq!(node.index.inner.store.blocks().len(), 3);
     node.stop();
 }
 
 #[test]
-fn damaged_key_runs_are_told_of_and_never_answered_from() {
+fn damaged_key_runs_are_reported_and_never_used() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Node::start(dir.path(), None);
     node.apply(0);
@@ -193,8 +193,8 @@ fn damaged_key_runs_are_told_of_and_never_answered_from() {
     let asked = KeyToResolve { key: key_hash(b"7"), created_at: LogTime::ZERO };
     let places = node.machine.key_outcome(&asked, &KeyIndexResults::new()).unwrap_err();
     node.index.find(GROUP, KeyLookupId(1), places);
-    let StorageNotice::Damaged { group, .. } = node.stored.recv().unwrap() else { panic!("B6") };
+    let StorageNotice::Damaged { group, .. } = node.stored.recv().unwrap() else { panic!("damage is reported") };
     assert_eq!(group, GROUP);
-    assert!(node.told.try_recv().is_err(), "who asked is set aside");
+    assert!(node.told.try_recv().is_err(), "the lookup is never answered");
     node.stop();
 }

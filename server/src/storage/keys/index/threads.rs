@@ -14,7 +14,7 @@ use quorate_proto::ids::GroupId;
 use super::{Inner, KeyIndex, KeyIndexWorkers, KeyNotice, LookupJob, WriteJob};
 use crate::storage::{StorageError, StorageHandle};
 
-/// What the system lacked is asked for again after so long.
+/// The retry delay after the system ran out of a resource, such as file descriptors.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl KeyIndexWorkers {
@@ -28,9 +28,9 @@ impl KeyIndexWorkers {
         notify: impl Fn(KeyNotice) + Clone + Send + 'static,
     ) -> io::Result<[JoinHandle<()>; 2]> {
         let Self { index, puts, finds } = self;
-        // What no checkpoint named when the partitions were opened.
+        // Remove the blocks that no recovered checkpoint lists.
         let _ = index.puts.send(WriteJob::Sweep);
-        // Not the whole handle: the threads would wait for themselves to let go of their queues.
+        // Drop the senders. If the threads held them, their own queues would never close.
         let KeyIndex { inner, .. } = index;
         let thread = |name: &str| std::thread::Builder::new().name(name.to_owned());
         let (own, report) = (Arc::clone(&inner), notify.clone());
@@ -52,7 +52,7 @@ impl KeyIndexWorkers {
                     Ok(found) => notify(KeyNotice::Found { group, lookup: question, found }),
                     // The node is closing, or has deleted the replica.
                     Err(StorageError::Stopped | StorageError::UnknownGroup(_)) => {}
-                    // B6: the replica is quarantined. Until then its entries wait.
+                    // The replica will be quarantined (protocol B6). Until then its entries wait.
                     Err(error) => storage.report_damage(group, error.to_string()),
                 }
             }
@@ -68,7 +68,7 @@ impl Inner {
                 let (block, keys) = KeyBlock::from_table(&table);
                 drop(table);
                 if !self.store.put(group, &block, &keys) {
-                    tracing::warn!(%group, "keys are not in the index: they will be read out of their runs");
+                    tracing::warn!(%group, "cannot store keys in the index; they will be read from the key runs");
                 }
                 metrics::counter!("quorate_keys_indexed_total").increment(keys.count() as u64);
                 let block = self.register(group, block);
@@ -101,7 +101,8 @@ impl Inner {
         ids.into_iter().for_each(|id| self.store.remove_block(group, id));
     }
 
-    /// What lies at these places. Those of a block that has left the window are passed over: nobody needs them.
+    /// Reads the keys at these locations. Skips blocks that have left the key window, because they are no longer
+    /// needed.
     fn find(
         &self,
         group: GroupId,
@@ -117,8 +118,7 @@ impl Inner {
                 found.insert(*place, key);
                 continue;
             }
-            // Not there, the state machine that asked has gone on: a snapshot took its place, or the keys left its
-            // window.
+            // If the runs are gone, the lookup is obsolete: a snapshot replaced the state machine, or the keys expired.
             let Some(keys) = self.rebuild(group, &block, storage)? else { continue };
             found.extend(keys.get(place.slot).map(|key| (*place, key)));
             rebuilt.insert(place.block, keys);
@@ -127,9 +127,8 @@ impl Inner {
         Ok(found)
     }
 
-    /// All keys of a block that the store does not give, each at the place that its state machine knows. `None`: its
-    /// key runs are not
-    /// here any more.
+    /// Rebuilds a block that the store cannot provide, with every key at the location that the state machine knows.
+    /// Returns `None` if its key runs no longer exist.
     fn rebuild(
         &self,
         group: GroupId,
@@ -137,7 +136,7 @@ impl Inner {
         storage: &StorageHandle,
     ) -> Result<Option<SortedKeys>, StorageError> {
         let name = block.name();
-        tracing::warn!(%group, from = %name.from, through = %name.through, "key index: made again out of key runs");
+        tracing::warn!(%group, from = %name.from, through = %name.through, "key index: rebuilding a block from the key runs");
         metrics::counter!("quorate_key_blocks_rebuilt_total").increment(1);
         let runs = match storage.key_runs(group, (name.from, name.through)) {
             Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -152,9 +151,8 @@ impl Inner {
         self.blocks.read().unwrap_or_else(PoisonError::into_inner).get(&(group, id)).cloned()
     }
 
-    /// From here on the places of the block's keys are these. If it was there already they stay what they were: a state
-    /// machine may
-    /// go by them.
+    /// Registers a block and returns it. If the block is already registered, the existing one is kept, because a state
+    /// machine may rely on its key locations.
     pub(super) fn register(&self, group: GroupId, block: KeyBlock) -> Arc<KeyBlock> {
         let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(blocks.entry((group, block.name().id)).or_insert_with(|| Arc::new(block)))
