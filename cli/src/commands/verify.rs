@@ -273,11 +273,7 @@ fn show_directory(checked: &CheckedDir, output: &Output) {
         let files = range(p.first.get(), p.end.get());
         vec![name, p.replica.get().to_string(), files, p.wal_records.to_string(), result.to_owned()]
     });
-    output.table(
-        &["offsets in its files", "newer, in its log" => "offsets in segments", "records in wal"", "replica", "offsets in its files", "newer, in its log", "result"],
-        rows.collect(),
-        &[1, 3],
-    );
+    output.table(&["partition", "replica", "offsets in segments", "records in wal", "result"], rows.collect(), &[1, 3]);
     if checked.partitions.iter().any(|p| p.wal_records > 0) {
         output.line("WAL counts include duplicates. The next start writes these records to segments.");
     }

@@ -32,7 +32,7 @@ pub enum ChaosCommand {
         /// Start now, not at a random moment in the configured window
         #[arg(long)]
         now: bool,
-        /// Start a private cluster for this run, and leave any other alone
+        /// Start a private cluster for this run, and do not touch any other cluster
         #[arg(long)]
         private: bool,
         #[command(flatten)]

@@ -59,7 +59,7 @@ pub fn show(library: &Library, number: Option<u64>, output: &Output) -> Result<E
         output.paragraph(label, &format!("{}: {value} (limit {limit})", objective.name));
     }
     for check in &report.checks {
-        output.paragraph(if check.passed { "holds" => "passed"" } else { "failed" }, &format!("{}: {}", check.name, check.detail));
+        output.paragraph(if check.passed { "passed" } else { "failed" }, &format!("{}: {}", check.name, check.detail));
     }
     notes.into_iter().flat_map(Note::lines).for_each(|line| output.paragraph("note", &line));
     Ok(warn_of(&contents.problems))

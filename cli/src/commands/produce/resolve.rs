@@ -17,7 +17,6 @@ pub async fn resolve_unanswered(summary: &mut Summary, until: Option<Instant>, o
     if unanswered.is_empty() {
         return;
     }
-
     output.note(&format!("resolving the outcome of {}", plural(unanswered.len(), "unanswered row")));
     let limit = Instant::now() + TIMEOUT;
     let until = until.map_or(limit, |until| until.min(limit));

@@ -264,7 +264,7 @@ impl Summary {
             if !original_ranges.is_empty() {
                 let more = original_ranges.len().saturating_sub(MAX_RANGES_SHOWN);
                 original_ranges.truncate(MAX_RANGES_SHOWN);
-                let more = if more > 0 { format!(" and {more} more ranges") => " and {}", plural(more, "more range"))") } else { String::new() };
+                let more = if more > 0 { format!(" and {}", plural(more, "more range")) } else { String::new() };
                 output.note(&format!("the originals of the duplicates are at {}{more}", original_ranges.join(", ")));
             }
             output.line(&self.line(latency.p99));
@@ -277,8 +277,7 @@ impl Summary {
     fn line(&self, p99: f64) -> String {
         let Self { rows, committed, duplicates, .. } = *self;
         let (new, rows, duplicates) = (committed - duplicates, plural(rows, "row"), plural(duplicates, "duplicate"));
-        let mut text =
-            format!("{rows}, {committed} committed ({new} new, {duplicates})");
+        let mut text = format!("{rows}, {committed} committed ({new} new, {duplicates})");
         if self.skipped > 0 {
             text.push_str(&format!(", {} skipped (handled by earlier runs)", self.skipped));
         }

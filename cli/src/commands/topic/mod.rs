@@ -96,7 +96,11 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
             let id = id.transpose()?;
             let call = async { Ok(admin.restore_topic(&topic, id).await?) };
             let back = with_timeout(global, "topic restore", call).await?;
-            print_result(output, &back, &format!("restored {} with {}", back.name, plural(back.partitions, "partition")));
+            print_result(
+                output,
+                &back,
+                &format!("restored {} with {}", back.name, plural(back.partitions, "partition")),
+            );
         }
     }
     Ok(Exit::Ok.into())
@@ -188,12 +192,12 @@ async fn list(admin: &Admin, deleted: bool, global: &GlobalArgs, output: &Output
             let hours = t.restorable_ms.div_ceil(3_600_000);
             vec![t.name.clone(), id(t).to_string(), format_timestamp(t.deleted_at_us), format!("{hours} h")]
         };
-        output.table(&["left" => "purged in"", "id", "deleted", "left"], topics.iter().map(row).collect(), &[3]);
+        output.table(&["topic", "id", "deleted", "left"], topics.iter().map(row).collect(), &[3]);
     } else {
         let row = |t: &TopicDescription| {
             vec![t.name.clone(), t.partitions.to_string(), led(t), format_timestamp(t.created_at_us)]
         };
-        output.table(&["led" => "with leader"", "partitions", "led", "created"], topics.iter().map(row).collect(), &[1, 2]);
+        output.table(&["topic", "partitions", "with leader", "created"], topics.iter().map(row).collect(), &[1, 2]);
     }
     Ok(())
 }
