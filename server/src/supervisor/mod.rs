@@ -117,7 +117,7 @@ async fn supervise(config: &ServerConfig, command: &ChildCommand, exit_with: Opt
             }
             None => Child::start(command, file.secret(), file.last_exit(), exit_with).inspect(|child| {
                 if let Err(error) = file.set_node(child.pid()) {
-                    tracing::error!(%error, "cannot record the node's process ID; another supervisor could not adopt it");
+                    tracing::error!(%error, "cannot record the node's process ID for a later supervisor");
                 }
                 tracing::info!(pid = child.pid(), "started the node");
             }),

@@ -39,7 +39,7 @@ impl Shell {
 
             // Peers and observers.
             NodeEffect::Send { node, class: TrafficClass::Snapshot, envelope } => self.send_snapshot(node, *envelope),
-            NodeEffect::Send { node, class: lane, envelope } => self.transport.send(node, lane, envelope),
+            NodeEffect::Send { node, class, envelope } => self.transport.send(node, class, envelope),
             NodeEffect::Peers(peers) => {
                 self.transport.set_peers(peers.into_iter().map(|peer| (peer.node, peer.peer_address)));
             }
@@ -84,8 +84,8 @@ impl Shell {
                 replicas.storage().discard(replicas.storage_id(group), index)
             }
             NodeEffect::IndexKeys { group, table } => replicas.key_index().put(replicas.storage_id(group), table),
-            NodeEffect::FindKeys { group, lookup: question, locations: places } => {
-                replicas.key_index().find(replicas.storage_id(group), question, places);
+            NodeEffect::FindKeys { group, lookup, locations } => {
+                replicas.key_index().find(replicas.storage_id(group), lookup, locations);
             }
             NodeEffect::DiskSpaceChanged(level) => self.disk.set_space_level(level),
             NodeEffect::Ballast(order) => self.disk.order_ballast(order),
@@ -138,6 +138,7 @@ impl Shell {
                 tracing::info!(%group, %term, "elected leader");
                 self.metrics.elections.increment(1);
             }
+            Note::SteppedDown(why @ ("handoff" | "shutdown")) => tracing::info!(%group, why, "leader resigned"),
             Note::SteppedDown(why) => tracing::warn!(%group, why, "leader resigned"),
             Note::Fenced(true) => {
                 tracing::warn!(%group, "fence closed: no contact with a majority");
@@ -167,7 +168,8 @@ impl Shell {
                 metrics::counter!("quorate_implausible_messages_total").increment(1);
             }
             Note::Dropped(why) => tracing::debug!(%group, why, "message dropped"),
-            Note::RejectedAsStale { by } => tracing::warn!(
+            // This is normal just after a topic is created, because the nodes get their assignments at different times.
+            Note::RejectedAsStale { by } => tracing::info!(
                 %group, node = %by,
                 "STALE_INCARNATION: the peer does not host the addressed replica (not yet, or no longer)"
             ),

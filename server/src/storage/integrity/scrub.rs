@@ -149,7 +149,7 @@ fn scrub(storage: &StorageHandle, group: GroupId, file: &SnapshotFile, pacer: &m
     // A single failure may be caused by memory or the bus, so read again.
     match check() {
         Ok(()) => {
-            tracing::warn!(%group, error = %first, "scrub: a file failed verification once, but passed on the second read")
+            tracing::warn!(%group, error = %first, "scrub: a file failed once, but passed a second read")
         }
         Err(error) => {
             tracing::error!(%group, %error, "scrub: a file is damaged");

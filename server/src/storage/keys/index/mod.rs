@@ -113,7 +113,7 @@ impl KeyIndex {
         let block = match self.inner.store.block(group, name) {
             Some(block) => block,
             None => {
-                tracing::info!(%group, from = %name.from, through = %name.through, "key index: rebuilding a block from the key runs");
+                tracing::info!(%group, from = %name.from, through = %name.through, "rebuilding a key index block");
                 metrics::counter!("quorate_key_blocks_rebuilt_total").increment(1);
                 let (block, keys) =
                     KeyBlock::rebuild(name, runs()?, self.inner.seed).ok_or_else(|| mismatch_error(group))?;

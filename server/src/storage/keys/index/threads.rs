@@ -136,7 +136,7 @@ impl Inner {
         storage: &StorageHandle,
     ) -> Result<Option<SortedKeys>, StorageError> {
         let name = block.name();
-        tracing::warn!(%group, from = %name.from, through = %name.through, "key index: rebuilding a block from the key runs");
+        tracing::warn!(%group, from = %name.from, through = %name.through, "rebuilding a key index block");
         metrics::counter!("quorate_key_blocks_rebuilt_total").increment(1);
         let runs = match storage.key_runs(group, (name.from, name.through)) {
             Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => return Ok(None),
