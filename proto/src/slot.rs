@@ -69,6 +69,19 @@ mod tests {
     }
 
     #[test]
+    fn the_guide_for_other_languages_has_correct_test_vectors() {
+        let page = include_str!("../../docs/guides/other-languages.md");
+        let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `\"")).collect();
+        assert!(!rows.is_empty(), "the page has no test vectors");
+        for row in rows {
+            let key = row.split('"').nth(1).expect("the key is quoted");
+            let (hash, slot) = (xxhash_rust::xxh3::xxh3_64(key.as_bytes()), slot_of(key.as_bytes()));
+            let partition = partition_of(slot, 3).get();
+            assert_eq!(row, format!("| `\"{key}\"` | `{hash:016x}` | {} | {partition} |", slot.0));
+        }
+    }
+
+    #[test]
     fn the_record_key_wins_over_the_idempotency_key() {
         assert_eq!(slot_of_record(Some(b"a"), Some(b"b")), Some(slot_of(b"a")));
         assert_eq!(slot_of_record(None, Some(b"b")), Some(slot_of(b"b")));
