@@ -316,7 +316,8 @@ impl ReplicaFacts {
     #[must_use]
     pub fn will_restart(&self) -> bool {
         // Promise no restart if the exit status is unknown.
-        matches!(&self.process, ProcessState::Dead { cause: how } if !how.is_empty() && !NO_RESTART_STATUSES.iter().any(|end| how.ends_with(end)))
+        matches!(&self.process, ProcessState::Dead { cause: how }
+            if !how.is_empty() && !NO_RESTART_STATUSES.iter().any(|end| how.ends_with(end)))
     }
 
     /// Whether the replica can vote in an election (protocol V1d).

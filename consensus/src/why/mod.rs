@@ -1,7 +1,7 @@
 //! `quorate why`: explains a partition's state, what it waits for, what happens next, and what an operator must do.
 //!
 //! ```text
-//! observer core ──► Facts ── classify ──► Diagnosis ── render ──► Explanation (with remarks about the replicas)
+//!  observer core ──► Facts ── classify ──► Diagnosis ── render ──► Explanation (with remarks about the replicas)
 //! ```
 //! It is a pure function from [`Facts`] to [`Explanation`]. A follower's explanation is not authoritative and says so.
 //! It is still the only one available while the observers have no majority.

@@ -121,11 +121,13 @@ pub fn observer_remarks(observers: &ObserverFacts) -> Vec<Remark> {
         let by = observers.nodes_ahead.join(" and ");
         let text = if observers.directory_empty {
             format!(
-                "the observers lost their directory; there are copies on {by}; nothing is served until you run `quorate observer rebuild --from-nodes`"
+                "the observers lost their directory; there are copies on {by}; nothing is served until you run \
+                 `quorate observer rebuild --from-nodes`"
             )
         } else {
             format!(
-                "the observers have an old copy of their directory; there is a newer one on {by}, so these nodes cannot register; start an observer that has the newer one, or move the old copies aside and rebuild it"
+                "the observers have an old copy of their directory; there is a newer one on {by}, so these nodes \
+                 cannot register; start an observer that has the newer one, or move the old copies aside and rebuild it"
             )
         };
         all.push(Remark::with_runbook(text, Runbook::ObserversRebuild));

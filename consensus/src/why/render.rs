@@ -92,7 +92,8 @@ fn serving(facts: &Facts, state: Diagnosis) -> ExplanationText {
         } else if dead.all(ReplicaFacts::will_restart) {
             "A crashed node is restarted by its supervisor and catches up automatically."
         } else {
-            "A node that was stopped, or that exited with status 74, 77 or 78, must be started manually. It then catches up automatically."
+            "A node that was stopped, or that exited with status 74, 77 or 78, must be started manually. It then \
+             catches up automatically."
         },
         "If a replica is still named here after a minute, follow its runbook.",
     )
@@ -163,7 +164,8 @@ fn serving_without_observers(facts: &Facts) -> ExplanationText {
     text(
         what,
         "The leader waits for a majority of the observers to renew its lease.",
-        "The partition stops when the lease expires, unless a majority of the observers returns first. With `observer_loss = \"read_index\"` it keeps serving, but cannot fail over.",
+        "The partition stops when the lease expires, unless a majority of the observers returns first. With \
+         `observer_loss = \"read_index\"` it keeps serving, but cannot fail over.",
         "Start the missing observers immediately.",
     )
 }
@@ -222,7 +224,8 @@ fn elected(facts: &Facts) -> ExplanationText {
     text(
         format!("{}: {} was elected, but has not reported that it serves yet.", not_served(facts), leader(facts)),
         waits,
-        "This usually takes a few milliseconds. If the leader gets no lease within 1 s, it resigns and the observers choose another candidate.",
+        "This usually takes a few milliseconds. If the leader gets no lease within 1 s, it resigns and the observers \
+         choose another candidate.",
         WAIT_ADVICE,
     )
 }
@@ -248,7 +251,8 @@ fn lease_holder_unreachable(facts: &Facts) -> ExplanationText {
         format!("Availability is unknown: {holder} holds the lease, but this observer has no contact with it."),
         &format!("The observers wait for a report from {holder}, or for its lease to expire."),
         &format!(
-            "The leader stays if it reports. It is replaced if it misses three heartbeats, or if its lease of {lease} expires."
+            "The leader stays if it reports. It is replaced if it misses three heartbeats, or if its lease of \
+             {lease} expires."
         ),
         WAIT_ADVICE,
     )
@@ -278,7 +282,8 @@ fn leaderless(facts: &Facts) -> ExplanationText {
     text(
         format!("{}: {}.", not_served(facts), failover_reason(facts)),
         "The partition waits for the observers to choose a candidate.",
-        "The observer leader checks every 100 ms and permits the most up-to-date replica to campaign. It retries at least every 2 s.",
+        "The observer leader checks every 100 ms and permits the most up-to-date replica to campaign. It retries at \
+         least every 2 s.",
         WAIT_ADVICE,
     )
 }
@@ -290,7 +295,8 @@ fn electing(facts: &Facts) -> ExplanationText {
         format!("{candidate} got a permit {age} ago and waits for a majority of the votes.")
     } else {
         format!(
-            "{candidate} got a permit {age} ago and waits for a majority of the votes. Voters wait until the old leader has been silent for {}.",
+            "{candidate} got a permit {age} ago and waits for a majority of the votes. Voters wait until the old \
+             leader has been silent for {}.",
             human_duration(facts.timeouts.silence)
         )
     };
@@ -341,9 +347,11 @@ fn no_majority(facts: &Facts, state: Diagnosis) -> ExplanationText {
         Diagnosis::NoMajority => text(
             what,
             "The partition waits for a majority of its replicas.",
-            "Supervisors restart a crashed node within 30 s, but not one that was stopped or that exited with status 74, 77 or 78. A leader is elected as soon as a majority is back.",
+            "Supervisors restart a crashed node within 30 s, but not one that was stopped or that exited with status \
+             74, 77 or 78. A leader is elected as soon as a majority is back.",
             if classify::recovery_overdue(facts) {
-                "Start the missing nodes, or restore their network. If their disks are permanently lost, follow docs/runbooks/needs-operator.md. The last resort is `quorate partition break-glass`."
+                "Start the missing nodes, or restore their network. If their disks are permanently lost, follow \
+                 docs/runbooks/needs-operator.md. The last resort is `quorate partition break-glass`."
             } else {
                 "Start the missing nodes, or restore their network."
             },
@@ -370,7 +378,8 @@ fn no_majority(facts: &Facts, state: Diagnosis) -> ExplanationText {
             what,
             "The partition waits for an operator to bring back a replica with a trusted log, on its original disk.",
             "Nothing happens automatically. Waiting loses no records.",
-            "Start a node that has a trusted log. Do not wipe any disk: the remaining logs are the only copies. The last resort is \
+            "Start a node that has a trusted log. Do not wipe any disk: the remaining logs are the only copies. The \
+             last resort is \
              `quorate partition break-glass`.",
         ),
     }

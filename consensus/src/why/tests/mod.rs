@@ -317,7 +317,8 @@ fn an_outage_counts_from_the_failure_unless_it_began_earlier() {
 fn an_election_says_what_the_voters_wait_for() {
     let said = explain(&example(Diagnosis::Electing));
     let waits =
-        "node-2 got a permit 40 ms ago and waits for a majority of the votes. Voters wait until the old leader has been silent for 1.4 s.";
+        "node-2 got a permit 40 ms ago and waits for a majority of the votes. Voters wait until the old leader has \
+         been silent for 1.4 s.";
     assert_eq!(said.waits_for, waits);
     let mut clear = lost(Cause::ExitNotice);
     clear.permit = Some(PermitFacts { candidate: "node-2".to_owned(), age: MS(4), old_leaders_ended: false });
@@ -351,7 +352,7 @@ fn a_new_partition_counts_its_reporting_replicas() {
 fn an_unreachable_lease_holder_is_named() {
     let said = explain(&example(Diagnosis::LeaseHolderUnreachable));
     assert!(said.what.contains("node-1 holds the lease") && said.next.contains("8.0 s"), "{said:?}");
-    // Its last report says that it serves, but its connection is gone and nobody knows why yet.
+    // The leader last reported that it serves, but its connection has broken and the cause is not known yet.
     let mut facts = healthy();
     facts.replicas[0].process = ProcessState::Disconnected;
     let said = explain(&facts);

@@ -181,7 +181,7 @@ fn a_membership_change_reports_what_it_waits_for() {
     facts.change = Some(ChangeFacts { task: TaskId(7), from, to, phase: ChangePhase::Learn, waits_for });
     let said = explain(&facts);
     assert_eq!(said.state, Diagnosis::Serving);
-    let text = "the replica on node-2 is being replaced by one on node-4: learning, waits for the learner to catch up (`quorate \
-                task show 7`)";
+    let text = "the replica on node-2 is being replaced by one on node-4: learning, waits for the learner to \
+                catch up (`quorate task show 7`)";
     assert_eq!(said.remarks[0].text, text);
 }
