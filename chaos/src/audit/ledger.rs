@@ -117,8 +117,8 @@ impl Ledger {
     /// Records the outcome of record `index`. Panics if the record was not sent, or already has an outcome.
     pub fn settle(&mut self, index: u64, state: RecordState) {
         let at = usize::try_from(index).expect("record numbers fit in memory");
-        let slot = self.states.get_mut(at).expect("sent before it is settled");
-        assert_eq!(*slot, RecordState::Pending, "record {index} was settled twice");
+        let slot = self.states.get_mut(at).expect("a record is sent before it has an outcome");
+        assert_eq!(*slot, RecordState::Pending, "record {index} got a second outcome");
         *slot = state;
         match state {
             RecordState::Pending => {}
@@ -143,7 +143,7 @@ impl Ledger {
         self.read_to[part] = self.read_to[part].max(offset + 1);
         let Some(header) = PayloadHeader::decode(value) else {
             self.audit.corrupt += 1;
-            self.add_finding(format!("{partition}/{offset}: not a record of any load"));
+            self.add_finding(format!("{partition}/{offset}: the payload was not written by any load"));
             return;
         };
         if header.run != self.run {
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_record_that_is_passed_over_is_lost() {
+    fn a_skipped_acknowledged_record_is_lost() {
         let mut ledger = ledger(3);
         ledger.read(0, 0, &value(0, 0, 0));
         ledger.read(0, 2, &value(2, 0, 2));
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unread_tail_is_unconfirmed_and_lost_only_at_the_end_of_the_log() {
+    fn unread_records_are_lost_only_if_the_reader_reached_the_end() {
         let mut short = ledger(3);
         short.read(0, 0, &value(0, 0, 0));
         assert_eq!(short.close(false).0.unconfirmed, 2);
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn order_is_judged_per_key() {
+    fn order_is_checked_per_key() {
         let mut ledger = ledger(4);
         ledger.read(0, 0, &value(0, 0, 0));
         ledger.read(0, 1, &value(1, 1, 0));
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_record_that_is_there_is_a_phantom_and_an_unresolved_one_is_not() {
+    fn a_stored_record_is_a_phantom_if_refused_but_not_if_unresolved() {
         let mut ledger = Ledger::new(1);
         (0..2).for_each(|i| ledger.sent(i));
         ledger.settle(0, RecordState::Refused);
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_runs_are_passed_over_and_foreign_bytes_are_corrupt() {
+    fn other_runs_are_ignored_and_unknown_payloads_are_corrupt() {
         let mut ledger = Ledger::new(1);
         let other = PayloadHeader { run: 2, index: 0, key: 0, producer: 0, key_sequence: 0, due_ns: 0 };
         ledger.read(0, 0, &other.encode(64));

@@ -21,7 +21,7 @@ pub enum Injection {
     Pause(Vec<ProcessId>),
     /// Drops all packets of the node's host in the given directions.
     Cut(u64, Cut),
-    /// Makes the links of the node's host lossy, slow or narrow.
+    /// Makes the links of the node's host lossy, slow or bandwidth-limited.
     Impair(u64, Impairment),
     /// Freezes the node's file system, so that every write blocks.
     HangDisk(u64),

@@ -97,7 +97,7 @@ impl Cluster {
     /// Stops the cluster, lets `mount` create file systems for its directories, and starts it again.
     ///
     /// # Errors
-    /// Mounting failed, or the cluster did not come up.
+    /// Mounting failed, or the cluster did not start.
     pub fn move_to_volumes(
         &mut self,
         mount: impl FnOnce(&FileLayout) -> Result<Vec<Arc<Volume>>, Error>,
@@ -141,7 +141,7 @@ impl Cluster {
         let temporary = tempfile::Builder::new()
             .prefix("quorate-")
             .tempdir()
-            .map_err(|e| Error::new(format!("no temporary directory: {e}")))?;
+            .map_err(|e| Error::new(format!("cannot create a temporary directory: {e}")))?;
         let files = FileLayout::new(temporary.path().join("data"));
         Self::not_started(launch, files, Some(temporary), restart_observers)
     }
@@ -152,7 +152,7 @@ impl Cluster {
         temporary: Option<tempfile::TempDir>,
         restart_observers: &'static str,
     ) -> Result<Self, Error> {
-        let ports = ReservedPorts::find().map_err(|e| Error::new(format!("no free ports: {e}")))?;
+        let ports = ReservedPorts::find().map_err(|e| Error::new(format!("cannot reserve ports: {e}")))?;
         Ok(Self {
             binary,
             wal_size,
@@ -191,7 +191,7 @@ impl Cluster {
     /// # Errors
     /// The cluster did not start.
     pub fn restart(&mut self) -> Result<(), Error> {
-        let parent_pipe = ParentPipe::new().map_err(|e| Error::new(format!("no pipe: {e}")))?;
+        let parent_pipe = ParentPipe::new().map_err(|e| Error::new(format!("cannot create the parent pipe: {e}")))?;
         let (variable, value) = parent_pipe.environment();
         let mut child = self
             .dev_command()
@@ -237,14 +237,14 @@ impl Cluster {
             };
             if let Some(status) = ended {
                 return Err(Error::new(format!(
-                    "quorate dev ended with {status}:\n{}{}",
+                    "quorate dev exited with {status}:\n{}{}",
                     self.dev_output(),
                     self.logs()
                 )));
             }
             if started.elapsed() > START_TIMEOUT {
                 return Err(Error::new(format!(
-                    "not ready after {START_TIMEOUT:?}:\n{}{}",
+                    "the cluster is not ready after {START_TIMEOUT:?}:\n{}{}",
                     self.dev_output(),
                     self.logs()
                 )));
@@ -338,7 +338,7 @@ impl Cluster {
         connect(&self.observers()).await
     }
 
-    /// Process id of `quorate dev`.
+    /// The process ID of `quorate dev`.
     #[must_use]
     pub fn dev_pid(&self) -> Option<ProcessId> {
         self.dev.as_ref().map(|child| ProcessId(child.id()))
@@ -373,7 +373,7 @@ impl Cluster {
     /// The configuration cannot be written, or the process cannot be started.
     pub fn add_node(&mut self, id: u64) -> Result<(), Error> {
         let (ports, name) = (self.ports(), format!("node-{id}"));
-        let failed = |e: std::io::Error| Error::new(format!("no configuration for {name}: {e}"));
+        let failed = |e: std::io::Error| Error::new(format!("cannot write the configuration of {name}: {e}"));
         let text = std::fs::read_to_string(self.files.config("node-3")).map_err(failed)?;
         let mut text = text.replace("node-3", &name).replace("node_id = 3", &format!("node_id = {id}"));
         for address in [PortLayout::node, PortLayout::node_peer, PortLayout::node_metrics] {
@@ -439,7 +439,7 @@ impl Cluster {
     /// # Errors
     /// It was not running, or it did not exit in time.
     pub fn interrupt(&mut self) -> Result<std::process::ExitStatus, Error> {
-        let mut dev = self.dev.take().ok_or_else(|| Error::new("quorate dev does not run"))?;
+        let mut dev = self.dev.take().ok_or_else(|| Error::new("quorate dev is not running"))?;
         ProcessId(dev.id()).signal(Signal::INT).map_err(|e| Error::new(format!("SIGINT: {e}")))?;
         let started = Instant::now();
         loop {
@@ -448,7 +448,7 @@ impl Cluster {
                 Ok(None) if started.elapsed() < WAIT_TIMEOUT => std::thread::sleep(POLL),
                 other => {
                     self.dev = Some(dev);
-                    return Err(Error::new(format!("quorate dev did not end on SIGINT: {other:?}\n{}", self.logs())));
+                    return Err(Error::new(format!("quorate dev did not exit on SIGINT: {other:?}\n{}", self.logs())));
                 }
             }
         }
@@ -471,7 +471,7 @@ impl Drop for RestartGuard {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("quorate dev said:\n{}\n{}", self.dev_output(), self.logs());
+            eprintln!("output of quorate dev:\n{}\n{}", self.dev_output(), self.logs());
         }
         for volume in &self.volumes {
             // A process that is blocked on a frozen file system cannot be killed.

@@ -36,7 +36,7 @@ pub fn data_address(node: u64) -> Ipv4Addr {
 }
 
 pub(crate) fn host_number(node: u64) -> u8 {
-    u8::try_from(10 + node).expect("few nodes")
+    u8::try_from(10 + node).expect("node IDs are small")
 }
 
 /// The ports of one cluster: `base + 10 × kind + node`.
@@ -61,7 +61,7 @@ impl PortLayout {
             (Hosts::Namespaces, 0..=2) => OBSERVER_ADDRESS,
             (Hosts::Namespaces, _) => data_address(node),
         };
-        let node = u16::try_from(node).expect("few nodes");
+        let node = u16::try_from(node).expect("node IDs are small");
         SocketAddr::from((address, self.base + 10 * kind + node))
     }
 
@@ -107,10 +107,10 @@ impl PortLayout {
         let mut all = Vec::new();
         for id in 1..=NODES {
             all.push((self.node(id), format!("node-{id}")));
-            all.push((self.node_peer(id), format!("node-{id}, for its peers")));
+            all.push((self.node_peer(id), format!("node-{id}, peer port")));
             all.push((self.node_metrics(id), format!("node-{id}, metrics")));
             all.push((self.observer(id), format!("observer-{id}")));
-            all.push((self.observer_peer(id), format!("observer-{id}, for its peers")));
+            all.push((self.observer_peer(id), format!("observer-{id}, peer port")));
             all.push((self.observer_metrics(id), format!("observer-{id}, metrics")));
         }
         all
@@ -148,7 +148,7 @@ impl ReservedPorts {
         const FIRST: u16 = 10_000;
         const BLOCKS: u16 = 300;
         // Start at different blocks, so that parallel tests rarely collide.
-        let seed = u16::try_from(std::process::id() % u32::from(BLOCKS)).expect("below 300");
+        let seed = u16::try_from(std::process::id() % u32::from(BLOCKS)).expect("the remainder is below BLOCKS");
         for step in 0..BLOCKS {
             let base = FIRST + (seed + step * 7) % BLOCKS * PORT_COUNT;
             let lock = OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(base.to_string()))?;
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn on_several_hosts_each_data_node_has_an_address_of_its_own_and_observers_share_another() {
+    fn with_namespaces_data_nodes_have_separate_addresses_and_observers_share_one() {
         let ports = PortLayout { base: 20_000, hosts: Hosts::Namespaces };
         assert_eq!(ports.node(1).ip(), ports.node_peer(1).ip());
         assert_ne!(ports.node(1).ip(), ports.node(2).ip());

@@ -40,7 +40,7 @@ impl ProcessId {
         i32::try_from(self.0)
             .ok()
             .and_then(Pid::from_raw)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, format!("{self} is not a process id")))
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, format!("{self} is not a valid process ID")))
     }
 
     /// This process.
@@ -98,7 +98,7 @@ impl ProcessId {
     /// No such process.
     pub fn stat(self) -> io::Result<Stat> {
         let text = std::fs::read_to_string(format!("/proc/{}/stat", self.0))?;
-        parse_stat(&text).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unexpected form of /proc/pid/stat"))
+        parse_stat(&text).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "cannot parse /proc/pid/stat"))
     }
 }
 
@@ -121,7 +121,7 @@ fn parse_stat(text: &str) -> Option<Stat> {
 /// A process cannot be signalled. The ones after it are skipped.
 pub fn signal_all(processes: &[ProcessId], signal: Signal) -> Result<(), Error> {
     for process in processes {
-        process.signal(signal).map_err(|e| Error::new(format!("signal {signal:?} to {process}: {e}")))?;
+        process.signal(signal).map_err(|e| Error::new(format!("cannot send {signal:?} to {process}: {e}")))?;
     }
     Ok(())
 }
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stat_is_read_whatever_the_command_is_called() {
+    fn stat_is_parsed_when_the_command_name_contains_parentheses() {
         let text = "42 (a) b (c)) S 7 42 42 0 -1 4194560 1 0 0 0 150 50 0 0 20 0 3 0 9999 1 1";
         let stat = parse_stat(text).expect("parses");
         assert_eq!(stat.parent, ProcessId(7));

@@ -40,7 +40,7 @@ impl ClusterView {
     /// # Errors
     /// The observers do not answer.
     pub async fn nodes(&self) -> Result<Vec<NodeDescription>, Error> {
-        let list = self.client.admin().list_nodes().await.map_err(|r| Error::new(format!("node list: {r}")))?;
+        let list = self.client.admin().list_nodes().await.map_err(|r| Error::new(format!("cannot list nodes: {r}")))?;
         Ok(list.nodes)
     }
 
@@ -65,7 +65,7 @@ impl ClusterView {
                 }
                 None => return Err(Error::new(format!("there is no {role} {id}"))),
                 Some(_) if started.elapsed() > WAIT_TIMEOUT => {
-                    return Err(Error::new(format!("no process of {role} {id} is known: {node:?}")));
+                    return Err(Error::new(format!("the observers know no process ID of {role} {id}: {node:?}")));
                 }
                 Some(_) => tokio::time::sleep(POLL).await,
             }
@@ -110,7 +110,7 @@ impl ClusterView {
             .admin()
             .describe_partition(topic, PartitionNo(partition))
             .await
-            .map_err(|r| Error::new(format!("partition describe {topic}/{partition}: {r}")))
+            .map_err(|r| Error::new(format!("cannot describe {topic}/{partition}: {r}")))
     }
 
     /// Waits until a partition has a leader, and returns its node ID.

@@ -78,7 +78,7 @@ impl Volume {
         std::fs::create_dir(path).map_err(failed)?;
         run(mount.arg(path))?;
         let cleaner = Command::new("sh")
-            .args(["-c", CLEANUP_SCRIPT, "keeper"])
+            .args(["-c", CLEANUP_SCRIPT, "cleaner"])
             .arg(path)
             .arg(image.unwrap_or_default())
             .stdin(Stdio::piped())
@@ -133,7 +133,7 @@ impl Volume {
         Ok(())
     }
 
-    /// Gives back the space that [`Self::fill`] took, if any.
+    /// Releases the space that [`Self::fill`] took, if any.
     ///
     /// # Errors
     /// The filler file cannot be deleted.
@@ -201,9 +201,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frozen_volume_is_gone_as_soon_as_nobody_holds_its_keeper() {
+    fn a_frozen_volume_is_removed_when_its_owner_is_killed() {
         if let Some(why) = unavailable() {
-            return eprintln!("not tested here: {why}");
+            return eprintln!("skipped: {why}");
         }
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("log");
@@ -211,9 +211,9 @@ mod tests {
         let mounted = || std::fs::read_to_string("/proc/mounts").expect("readable").contains(&*path.to_string_lossy());
         assert!(mounted());
         volume.freeze().expect("frozen");
-        // What the kernel does when this process is killed.
+        // Close the cleaner's input, as the kernel does when this process is killed.
         drop(volume.cleaner.stdin.take());
-        volume.cleaner.wait().expect("it ends");
+        volume.cleaner.wait().expect("the cleaner exits");
         assert!(!mounted() && !path.with_extension("image").exists());
     }
 }

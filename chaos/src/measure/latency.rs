@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_of_repeats_are_values_that_occurred() {
+    fn percentiles_are_not_interpolated() {
         let repeats = Percentiles::new(vec![30.0, 10.0, 20.0, 40.0]);
         assert_eq!((repeats.p50, repeats.p90, repeats.max), (20.0, 40.0, 40.0));
         assert_eq!(repeats.all[0], 30.0);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn latency_is_summed_up_in_milliseconds() {
+    fn latency_is_summarised_in_milliseconds() {
         let mut latency = Latency::default();
         (1..=100).for_each(|n| latency.record(Duration::from_millis(n)));
         let summary = latency.summary();

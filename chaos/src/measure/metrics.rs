@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_of_one_name_are_added() {
+    fn samples_of_one_metric_are_summed() {
         let page = "# TYPE refused_total counter\nrefused_total{reason=\"BUSY\"} 3\n\
                     refused_total{reason=\"FENCED\"} 4\nrefused 9\n";
         assert_eq!(sample(page, "refused_total"), Some(7.0));

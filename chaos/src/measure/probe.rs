@@ -16,13 +16,13 @@ use crate::Error;
 /// Limits of disk and loopback.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct MachineLimits {
-    /// Median of a 4 KiB append with `fdatasync`, microseconds.
+    /// Median duration of a 4 KiB append with `fdatasync`, in microseconds.
     pub flush_us: f64,
-    /// The same, 99th percentile.
+    /// The 99th percentile of the same operation, in microseconds.
     pub flush_p99_us: f64,
-    /// Sequential write bandwidth, flushed, 10⁶ bytes per second.
+    /// Sequential write bandwidth including the flush, in MB (10⁶ bytes) per second.
     pub write_mb_s: f64,
-    /// Median of a unary gRPC call over loopback, microseconds.
+    /// Median duration of a unary gRPC call over loopback, in microseconds.
     pub grpc_rtt_us: f64,
     /// Logical CPUs.
     pub cpus: usize,
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_limit_is_measured_and_no_file_stays() {
+    async fn every_limit_is_measured_and_no_file_is_left_behind() {
         let dir = tempfile::tempdir().expect("a directory");
         let machine = machine_limits(dir.path()).await.expect("measures");
         assert!(machine.flush_us > 0.0 && machine.write_mb_s > 0.0 && machine.grpc_rtt_us > 0.0, "{machine:?}");

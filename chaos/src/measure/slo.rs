@@ -46,7 +46,7 @@ impl DurationStats {
 pub struct CauseSummary {
     /// As recorded: `exit_notice`, `silence` …
     pub cause: String,
-    /// The number that changed the leader.
+    /// The number of these failovers that changed the leader.
     pub count: usize,
     /// Their total durations. `None` if none changed the leader.
     pub total_ms: Option<DurationStats>,
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn failovers_are_summed_up_by_cause_and_planned_handoffs_apart() {
+    fn failovers_are_grouped_by_cause_and_handoffs_are_listed_separately() {
         let mut all: Vec<Failover> = (1..=200).map(|n| failover(n, "exit_notice", n as u64, "dead")).collect();
         all.push(failover(300, "handoff", 900, "alive"));
         all.push(failover(301, "silence", 1_400, "silent"));
@@ -219,12 +219,12 @@ mod tests {
         let exit = sum.causes[0].total_ms.expect("measured");
         assert_eq!((exit.p50, exit.p99, exit.max), (100.0, 198.0, 200.0));
         assert_eq!(sum.causes[0].phases_ms["suspected"].max, 100.0);
-        assert_eq!((sum.failovers, sum.total_ms.map(|t| t.max)), (201, Some(1_400.0)), "a handoff is no failover");
+        assert_eq!((sum.failovers, sum.total_ms.map(|t| t.max)), (201, Some(1_400.0)), "a handoff is not a failover");
         assert_eq!((sum.false_failovers, sum.false_per_day), (0, Some(0.0)));
     }
 
     #[test]
-    fn a_stall_is_an_outage_but_no_failover_and_overlapping_records_are_one_outage() {
+    fn stalls_count_as_outages_and_overlapping_records_are_merged() {
         let stall = |at_s, duration_ms| Failover {
             stall: true,
             withdrawn: true,
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_wrong_guess_is_false() {
+    fn only_a_wrong_suspicion_is_a_false_failover() {
         let mut withdrawn = failover(5, "unheard", 1_600, "alive");
         withdrawn.withdrawn = true;
         let all = vec![
@@ -251,17 +251,17 @@ mod tests {
         assert_eq!((sum.false_failovers, sum.false_per_day), (2, Some(1.0)));
         let unheard = sum.causes.iter().find(|c| c.cause == "unheard").expect("listed");
         assert_eq!((unheard.count, unheard.withdrawn, unheard.false_count, unheard.total_ms), (0, 1, 1, None));
-        assert_eq!(sum.failovers, 4, "nobody lost the lead by a permit that was withdrawn");
+        assert_eq!(sum.failovers, 4, "a withdrawn permit does not change the leader");
     }
 
     #[test]
-    fn a_window_counts_its_own_and_a_short_one_gives_no_rate() {
+    fn a_window_excludes_older_records_and_a_short_one_has_no_rate() {
         let all = vec![failover(10, "silence", 10, "alive"), failover(7_000, "silence", 10, "alive")];
         let all = recorded(all, 2);
         assert_eq!(summary(&all, None).false_per_day, Some(24.0));
         let half = summary(&all, Some(Duration::from_secs(1_800)));
         assert_eq!((half.failovers, half.window_s, half.false_per_day), (1, 1_800.0, None));
         let longer = summary(&all, Some(Duration::from_secs(1 << 40)));
-        assert_eq!(longer.window_s, 7_200.0, "no longer than what is on record");
+        assert_eq!(longer.window_s, 7_200.0, "the window is limited to the recorded period");
     }
 }

@@ -11,11 +11,11 @@ use serde::Serialize;
 pub struct Second {
     /// Seconds after the start.
     pub second: u64,
-    /// Handed to the SDK.
+    /// Records handed to the SDK.
     pub sent: u64,
-    /// Acknowledged.
+    /// Records acknowledged.
     pub acknowledged: u64,
-    /// Refused or abandoned.
+    /// Records refused or abandoned.
     pub failed: u64,
 }
 
@@ -150,7 +150,7 @@ impl Timeline {
         self.all.last_ack()
     }
 
-    /// Whole seconds in which something was sent and nothing acknowledged.
+    /// Whole seconds in which records were sent and none was acknowledged.
     #[must_use]
     pub fn zero_ack_seconds(&self) -> u64 {
         self.seconds.iter().filter(|s| s.sent > 0 && s.acknowledged == 0).count() as u64
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_has_gaps_of_its_own_that_others_do_not_hide() {
+    fn other_partitions_do_not_hide_a_partitions_gap() {
         let mut timeline = Timeline::default();
         for at in [10, 20, 30, 40, 50, 60] {
             timeline.acknowledged(Duration::from_millis(at), 0, Term(1));
@@ -191,12 +191,12 @@ mod tests {
         timeline.reset_gaps();
         timeline.acknowledged(Duration::from_millis(65), 1, Term(1));
         assert_eq!(timeline.partition(1).longest().length(), Duration::from_millis(50));
-        assert_eq!(timeline.partition(0).longest(), Gap::default(), "forgotten with the others");
+        assert_eq!(timeline.partition(0).longest(), Gap::default(), "the reset covers every partition");
         assert_eq!(timeline.partition(2).last_ack(), None);
     }
 
     #[test]
-    fn the_gap_of_a_new_leader_is_told_from_other_pauses() {
+    fn a_leader_change_is_distinguished_from_other_gaps() {
         let mut timeline = Timeline::default();
         let mut answered = |at, term| {
             timeline.acknowledged(Duration::from_millis(at), 0, Term(term));
@@ -205,15 +205,15 @@ mod tests {
         assert_eq!([answered(10, 4), answered(20, 4), answered(32, 5)], [0, 0, 12]);
         // A late answer of the old leader, then a gap while the client moves, then an unrelated gap.
         assert_eq!([answered(33, 4), answered(60, 5), answered(90, 5), answered(400, 5)], [12, 27, 30, 30]);
-        assert_eq!(answered(440, 6), 40, "it moved again");
+        assert_eq!(answered(440, 6), 40, "the leader changed again");
         timeline.reset_gaps();
         assert_eq!(timeline.partition(0).leader_change(), Gap::default());
         timeline.acknowledged(Duration::from_millis(450), 0, Term(6));
-        assert_eq!(timeline.partition(0).leader_change(), Gap::default(), "it had led before");
+        assert_eq!(timeline.partition(0).leader_change(), Gap::default(), "the term has not changed");
     }
 
     #[test]
-    fn a_second_with_sends_and_no_acknowledgement_counts() {
+    fn a_second_with_sends_but_no_acknowledgement_is_a_zero_ack_second() {
         let mut timeline = Timeline::default();
         timeline.sent(Duration::from_millis(100));
         timeline.acknowledged(Duration::from_millis(200), 0, Term(1));

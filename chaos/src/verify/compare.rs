@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_replicas_do_not_differ_however_far_each_has_come() {
+    fn equal_replicas_of_different_lengths_do_not_differ() {
         let (a, b, c) = (digests(&[(10, 1), (20, 2)]), digests(&[(10, 1), (20, 2), (23, 3)]), digests(&[(10, 1)]));
         let all = [("a", &a), ("b", &b), ("c", &c)];
         assert_eq!(compare(0, &all), []);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_replica_that_stands_alone_is_named_once_for_each_stretch() {
+    fn a_diverging_replica_is_reported_once_per_range() {
         let (a, b) =
             (digests(&[(10, 1), (20, 2), (30, 3), (40, 4), (50, 5)]), digests(&[(10, 1), (20, 2), (40, 4), (50, 5)]));
         let c = digests(&[(10, 1), (20, 9), (30, 8), (40, 4), (50, 7)]);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn where_no_majority_agrees_everybody_is_named() {
+    fn without_a_majority_all_replicas_are_reported() {
         let (a, b) = (digests(&[(10, 1), (20, 2)]), digests(&[(10, 1), (20, 3)]));
         assert_eq!(ranges(&compare(5, &[("a", &a), ("b", &b)])), [(10, 20, vec!["a", "b"])]);
         let c = digests(&[(10, 4), (20, 4)]);

@@ -158,7 +158,7 @@ impl OpenLoop {
     /// The producer cannot be created.
     pub async fn start(client: &Client, spec: LoadSpec, rate: f64, limit: Option<u64>) -> Result<Self, Error> {
         if spec.producers != 1 || rate <= 0.0 || spec.keys == 0 {
-            return Err(Error::new("an open-loop load has one producer, keys and a rate above 0"));
+            return Err(Error::new("an open-loop load needs exactly one producer, at least one key and a rate above 0"));
         }
         let producer = producer(client, &spec).await?;
         let (tracker, topic) = (LoadTracker::new(spec.run_id), spec.topic.clone());
@@ -248,7 +248,7 @@ impl Generator {
 
     fn generate(&self, mut source: RecordSource, producer: &Producer, in_flight_tx: &mpsc::UnboundedSender<InFlight>) {
         for number in 0..self.limit {
-            // A generator that is behind never waits, so it must look for a stop request here too.
+            // A generator that is behind never waits, so it must check for a stop request here too.
             if self.stop.load(Ordering::Relaxed) {
                 return;
             }

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_have_the_shape_of_the_real_file() {
+    fn rows_have_six_columns_and_repeat_order_ids() {
         let text = rows(SEED, ROWS);
         assert!(!text.ends_with('\n'), "the last row has no line end");
         let lines: Vec<&str> = text.split('\n').collect();

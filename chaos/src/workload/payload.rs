@@ -20,7 +20,7 @@ pub struct PayloadHeader {
     pub producer: u32,
     /// Number of the record within its key, from 0.
     pub key_sequence: u64,
-    /// When it was due, nanoseconds after the start of the run.
+    /// When the record was due, in nanoseconds after the start of the run.
     pub due_ns: u64,
 }
 
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_reads_back_at_every_size() {
+    fn a_header_round_trips_at_every_payload_size() {
         for size in [MIN_SIZE, 49, 200, 1024] {
             let value = header().encode(size);
             assert_eq!(value.len(), size);
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_byte_anywhere_is_noticed() {
+    fn a_change_of_any_byte_is_detected() {
         let value = header().encode(200);
         for at in 0..value.len() {
             let mut changed = value.to_vec();

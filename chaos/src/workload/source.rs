@@ -32,11 +32,11 @@ impl RecordSource {
 
     pub(super) fn next_record(&mut self, due: Duration) -> (u64, Record) {
         let index = self.index();
-        let slot = usize::try_from(self.next % u64::from(self.spec.keys)).expect("few keys");
+        let slot = usize::try_from(self.next % u64::from(self.spec.keys)).expect("a key number fits in usize");
         let header = PayloadHeader {
             run: self.spec.run_id,
             index,
-            key: self.producer * self.spec.keys + u32::try_from(slot).expect("few keys"),
+            key: self.producer * self.spec.keys + u32::try_from(slot).expect("a key number fits in u32"),
             producer: self.producer,
             key_sequence: self.next / u64::from(self.spec.keys),
             due_ns: u64::try_from(due.as_nanos()).unwrap_or(u64::MAX),
@@ -75,7 +75,7 @@ fn spread_keys(producer: u32, keys: u32, topic: Option<&TopicRoutes>) -> Vec<Byt
             if let Some(name) = unused.get_mut(partition).and_then(VecDeque::pop_front) {
                 break name;
             }
-            let name = names.next().expect("endless");
+            let name = names.next().expect("the iterator is infinite");
             if let Some(partition_of_key) = topic.partition_of(Some(&name), None) {
                 unused.entry(partition_of_key).or_default().push_back(name);
             }
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_key_after_the_other_goes_to_the_next_partition() {
+    fn consecutive_keys_go_round_robin_over_the_partitions() {
         let route = PartitionRoute { group: GroupId(2), leader: None, epoch: Term::ZERO, handed_over: false };
         let partitions = (0..5).map(|no| (PartitionNo(no), route)).collect();
         let topic = TopicRoutes::round_robin(TopicId(1), "default/bench", partitions);

@@ -26,7 +26,7 @@ const POLL: Duration = Duration::from_millis(20);
 const MAX_RECORDS: u32 = 50;
 /// A handoff that fails the observers' checks (protocol H1) is refused within this time.
 const CHECK_TIME: Duration = Duration::from_millis(300);
-/// `MAX_HEALTHY_LAG` can also end a handoff that has started. It counts as a refusal only within this time.
+/// `LAGGING` can also end a handoff that has started. It counts as a refusal only within this time.
 const IMMEDIATE: Duration = Duration::from_millis(20);
 
 /// The result of one fault.

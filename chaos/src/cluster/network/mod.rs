@@ -164,7 +164,7 @@ impl Networks {
     /// The node has no namespace.
     pub fn command(&self, node: u64, program: impl AsRef<OsStr>) -> Result<Command, Error> {
         let host = usize::try_from(node).ok().and_then(|node| self.hosts.get(node.checked_sub(1)?));
-        let host = host.ok_or_else(|| Error::new(format!("node {node} has no host of its own")))?;
+        let host = host.ok_or_else(|| Error::new(format!("node {node} has no network namespace")))?;
         Ok(command_in_namespace(host.holder.id(), program))
     }
 
@@ -353,13 +353,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_a_network_of_its_own_nothing_is_changed() {
+    fn networks_are_refused_outside_a_separate_namespace() {
         let refused = Networks::new().map(drop);
         assert!(refused.is_err_and(|e| e.to_string().contains("separate network namespace")));
     }
 
     #[test]
-    fn each_host_knows_all_others_but_itself() {
+    fn each_host_has_neighbour_entries_for_all_other_hosts() {
         let lines = host_setup(2);
         let known: Vec<&str> = lines.lines().filter(|line| line.starts_with("neigh")).collect();
         assert_eq!(known.len(), 6, "{lines}");

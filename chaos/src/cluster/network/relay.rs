@@ -1,4 +1,4 @@
-//! A lossy, slow or narrow link, built from TAP devices and a thread that forwards frames between them.
+//! A lossy, slow or bandwidth-limited link, built from TAP devices and a thread that forwards frames between them.
 //!
 //! The kernel's `netem` would do the same, but many kernels and containers lack it.
 
@@ -16,7 +16,7 @@ use rustix::event::{poll, PollFd, PollFlags, Timespec};
 
 /// Frames held in one direction. Further frames are dropped, as a full switch buffer would drop them.
 const MAX_QUEUED_FRAMES: usize = 16_384;
-/// A narrow link drops a frame that would wait longer than this to be sent.
+/// A bandwidth-limited link drops a frame that would wait longer than this to be sent.
 const MAX_QUEUEING_DELAY: Duration = Duration::from_millis(500);
 /// The thread checks for a stop request at least this often.
 const STOP_CHECK: Duration = Duration::from_millis(20);

@@ -55,7 +55,7 @@ pub struct Note {
     pub report: u64,
     /// When it was added.
     pub at: Timestamp,
-    /// Who added it, as they stated.
+    /// The author's name, as given. It is not authenticated.
     pub author: String,
     /// How the result was handled.
     pub handling: Option<String>,
@@ -64,7 +64,7 @@ pub struct Note {
 }
 
 impl Note {
-    /// The note for people, one line for the handling and one for each action.
+    /// The note as text: one line for the handling and one for each action.
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
         let source = format!("{}, {}", self.author, self.at.strftime("%Y-%m-%d"));

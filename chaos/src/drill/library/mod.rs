@@ -1,4 +1,4 @@
-//! The report library: a directory of reports that cannot be changed or thinned out unnoticed.
+//! The report library: a directory in which any change or removal of a report can be detected.
 //!
 //! ```text
 //!   drills/0001-weekly.json, .html   one report
@@ -99,7 +99,7 @@ impl Library {
         self.open_for_append().map(drop)
     }
 
-    /// Gives the report the next number, stores and signs it, and renders the index anew.
+    /// Gives the report the next number, stores and signs it, and renders the index again.
     ///
     /// # Errors
     /// As [`Self::prepare`].
@@ -203,7 +203,7 @@ impl Library {
         let lock = lock_file(&self.dir.join("chain.lock"))?;
         flock(&lock, FlockOperation::LockExclusive).map_err(|error| Error::file("lock", &self.dir, &error.into()))?;
         let (chain, mut problems) = self.read_chain()?;
-        // One report beyond the chain is a crash in `add`. More than one means that the chain was cut back.
+        // One report beyond the chain is a crash in `add`. More than one means that the chain was truncated.
         let next = chain.reports().count() as u64 + 1;
         let beyond = self.report_files().into_iter().filter(|name| number_of(name) > Some(next));
         problems.extend(beyond.map(|name| format!("{name} is not in the signed chain")));

@@ -64,7 +64,7 @@ fn every_kind_of_tampering_is_found() {
 }
 
 #[test]
-fn the_next_report_does_not_repair_a_chain_that_was_cut() {
+fn the_next_report_does_not_repair_a_truncated_chain() {
     let (_root, library) = library();
     remove_report(library.dir(), 3, 3);
     assert!(library.add(&mut Report::example()).unwrap_err().to_string().contains("signature"));

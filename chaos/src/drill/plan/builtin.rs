@@ -63,7 +63,7 @@ pub fn weekly(
     (load, objectives, abort): (Load, Objectives, Abort),
 ) -> Result<Plan, Error> {
     let mut targets = vec![Target::RandomNode];
-    // A stream of its own, so that this choice does not correlate with the choice of victims.
+    // Use a separate random stream, so that this choice does not correlate with the choice of victims.
     if StdRng::seed_from_u64(!seed).random_bool(OBSERVER_CHANCE) {
         targets.push(Target::RandomObserver);
     }

@@ -57,7 +57,7 @@ pub enum FaultKind {
     Pause,
     /// SIGTERM and a new start, one victim at a time.
     Restart,
-    /// Planned leader handoffs of all canary partitions, again and again.
+    /// Repeated planned handoffs of all canary partitions.
     Handoff,
     /// All packets of the host are dropped.
     Cut,
@@ -65,7 +65,7 @@ pub enum FaultKind {
     Loss,
     /// All packets of the host are delayed.
     Delay,
-    /// The host's link is narrow.
+    /// The host's link has limited bandwidth.
     Bandwidth,
     /// The data directory's file system has no free space.
     DiskFull,

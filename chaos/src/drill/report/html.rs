@@ -125,7 +125,7 @@ fn results(report: &Report) -> Markup {
                 }
             }
         }
-        h2 { "Account of the canary records" }
+        h2 { "Audit of the canary records" }
         table {
             tr { @for (name, _) in outcomes.iter().chain(&errors) { th.number { (name) } } }
             tr {

@@ -49,7 +49,7 @@ pub struct Report {
     pub aborted: Option<String>,
     /// The faults that were injected.
     pub faults: Vec<FaultRecord>,
-    /// The exact account of the canary records.
+    /// The audit of the canary records.
     pub audit: Audit,
     /// What the canary client measured.
     #[serde(flatten)]

@@ -41,7 +41,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// A verdict and its grounds.
+/// A verdict and its reasons.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Judgement {
     /// The verdict.
@@ -94,7 +94,7 @@ impl Report {
         if self.faults.is_empty() || self.audit.acknowledged == 0 {
             unexercised.push("no fault was injected under load".to_owned());
         }
-        // A drill that was cut short, or that harmed nothing, cannot be blamed for a figure that it lacks.
+        // A missing figure is not a failure if the drill ended early, or if its fault had no effect.
         let complete = self.aborted.is_none() && unexercised.is_empty();
         let mut failures = self.broken_guarantees();
         for objective in objectives.iter().filter(|objective| !objective.met && (complete || objective.value.is_some()))
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drill_without_effect_or_cut_short_is_no_pass_and_hides_no_loss() {
+    fn an_ineffective_or_aborted_drill_never_passes_or_hides_a_loss() {
         assert_eq!(verdict_after(|report| report.faults[0].took_effect = false), Verdict::NotExercised);
         assert_eq!(verdict_after(|report| report.faults.clear()), Verdict::NotExercised);
         assert_eq!(verdict_after(|report| report.aborted = Some("interrupted".into())), Verdict::Aborted);

@@ -47,7 +47,7 @@ fn check(name: &str, contradictions: &[String], detail: String) -> Check {
     Check { name: name.to_owned(), passed, detail: if passed { detail } else { summarise(contradictions) } }
 }
 
-/// Fails if `why` called a partition served while the client had been waiting for it.
+/// Fails if `why` reported a partition as serving while the client had been waiting for it.
 pub(super) fn compare_why(log: &AckLog<'_>, samples: &[WhySample], majority_lost: bool) -> Check {
     let grace = if majority_lost { RECONNECT_DELAY } else { Duration::ZERO };
     let (mut contradictions, mut during) = (Vec::new(), 0);
@@ -59,7 +59,7 @@ pub(super) fn compare_why(log: &AckLog<'_>, samples: &[WhySample], majority_lost
                 during += 1;
                 if !sample.unhealthy.contains(&partition) {
                     let waited = format_ms(ms(sample.call.start - gap.start));
-                    contradictions.push(format!("partition {partition} was called served after a wait of {waited}"));
+                    contradictions.push(format!("partition {partition} was shown as serving after a {waited} wait"));
                 }
             }
         }

@@ -27,7 +27,7 @@ impl Evidence {
         use FaultKind::{DiskFull, DiskHang, DiskWipe, FlipBit, Handoff, Kill, KillHost, Pause, PowerCut, Restart};
         let mut evidence = Self { lines: Vec::new(), complete: true };
         if kind.requirement() == Requirement::Networks || matches!(kind, Handoff | FlipBit | PowerCut) {
-            evidence.expect(direct.map(str::to_owned), "the fault left no trace".to_owned());
+            evidence.expect(direct.map(str::to_owned), "no effect of the fault was observed".to_owned());
         }
         for NodeDescription { name, .. } in victims {
             let changes = monitor.changes(name, since);

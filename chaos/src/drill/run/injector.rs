@@ -30,7 +30,7 @@ impl<'a> Injector<'a> {
         Self { config, journal, cluster, active: Vec::new(), powered_off: false }
     }
 
-    /// Starts a fault. Call [`Self::undo`] afterwards, also if this fails.
+    /// Starts a fault. Call [`Self::undo`] afterwards, even if this fails.
     ///
     /// Returns evidence that only the injector can see, if any.
     pub(super) async fn inject(
@@ -114,7 +114,7 @@ impl<'a> Injector<'a> {
         self.active.iter().map(|injection| injection.affected_packets(self.cluster.as_deref())).sum()
     }
 
-    /// Ends the active fault, if any. Every step is tried, also after an error.
+    /// Ends the active fault, if any. Every step is tried, even after an error.
     pub(super) async fn undo(&mut self) -> Result<(), Error> {
         let mut results: Vec<_> =
             self.active.drain(..).rev().map(|active| active.undo(self.cluster.as_deref())).collect();

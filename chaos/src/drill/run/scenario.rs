@@ -34,7 +34,7 @@ const RECOVERY_POLL: Duration = Duration::from_millis(200);
 /// A cluster that stays healthy for this long after a fault, without any evidence of it, was not affected.
 const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The fixed surroundings of a scenario.
+/// The context in which a scenario runs.
 pub(super) struct Scenario<'a> {
     pub(super) runner: &'a Runner<'a>,
     pub(super) plan: &'a Plan,
@@ -47,7 +47,7 @@ pub(super) struct Scenario<'a> {
     pub(super) lock: Option<&'a ClusterLock>,
 }
 
-/// What a scenario did, also if it ended early.
+/// What a scenario did, even if it ended early.
 #[derive(Default)]
 pub(super) struct Outcome {
     pub(super) episodes: Vec<Episode>,
@@ -145,7 +145,7 @@ impl Scenario<'_> {
         if fault.kind == FaultKind::FlipBit {
             return self.find_damage(victims).await;
         }
-        let verb = if matches!(fault.kind, FaultKind::Cut | FaultKind::Loss) { "dropped" } else { "held back" };
+        let verb = if matches!(fault.kind, FaultKind::Cut | FaultKind::Loss) { "dropped" } else { "delayed" };
         Ok(direct.or((packets > 0).then(|| format!("{packets} packets were {verb}"))))
     }
 

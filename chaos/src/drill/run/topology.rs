@@ -1,4 +1,4 @@
-//! A snapshot of the cluster, and the decisions made from it: is it healthy, who are the victims, is that a minority?
+//! A snapshot of the cluster, used to check its health, select victims and check that they are a minority.
 
 use std::time::Duration;
 
