@@ -108,4 +108,27 @@ mod tests {
         crate::commands::observer::load(observer.path()).expect("loads").value.validate().expect("valid");
         crate::commands::server::load(server.path(), &[]).expect("loads").value.validate().expect("valid");
     }
+
+    #[test]
+    fn the_reference_page_lists_every_key_with_its_default() {
+        let page = include_str!("../../../docs/reference/configuration.md");
+        let empty = tempfile::NamedTempFile::new().expect("a file");
+        let server = crate::commands::server::load(empty.path(), &[]).expect("loads").settings;
+        let observer = crate::commands::observer::load(empty.path()).expect("loads").settings;
+        for (heading, settings) in [("Data node\n", server), ("Observer\n", observer)] {
+            let section = page.split("\n## ").find(|section| section.starts_with(heading)).expect("a section");
+            let rows: Vec<&str> = section.lines().filter(|line| line.starts_with("| `")).collect();
+            for setting in &settings {
+                let default = match (setting.key.as_str(), &setting.default) {
+                    // The defaults of these keys are placeholders that fail validation.
+                    ("cluster_id" | "node_id" | "name" | "observers", _) => "required".to_owned(),
+                    (_, Some(value)) => format!("`{value}`"),
+                    (_, None) => "none".to_owned(),
+                };
+                let start = format!("| `{}` | {default} |", setting.key);
+                assert!(rows.iter().any(|row| row.starts_with(&start)), "{heading}no row starts with {start}");
+            }
+            assert_eq!(rows.len(), settings.len(), "{heading}a row is repeated, or its key does not exist");
+        }
+    }
 }
