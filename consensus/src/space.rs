@@ -164,7 +164,7 @@ fn worst_level(disks: &[DiskSample], thresholds: &DiskThresholds, hysteresis: u6
 mod tests {
     use super::*;
 
-    const MARKS: DiskThresholds =
+    const THRESHOLDS: DiskThresholds =
         DiskThresholds { soft_bytes: 400, hard_bytes: 200, soft_inodes: 40, hard_inodes: 20, ballast_bytes: 100 };
 
     fn free(bytes: u64) -> DiskSample {
@@ -180,7 +180,7 @@ mod tests {
         let mut space = DiskSpaceMonitor::default();
         let mut seen = Vec::new();
         for bytes in [1_000, 400, 399, 200, 199, 249, 250, 399, 499, 500, 10] {
-            space.update(at(1), &[free(bytes)], &MARKS);
+            space.update(at(1), &[free(bytes)], &THRESHOLDS);
             seen.push((bytes, space.level()));
         }
         use DiskSpace::{Full, Low, Sufficient};
@@ -203,12 +203,12 @@ mod tests {
     #[test]
     fn the_worst_of_bytes_and_inodes_of_all_disks_counts() {
         let mut space = DiskSpaceMonitor::default();
-        space.update(at(1), &[free(1_000), DiskSample { inodes: Some(39), ..free(1_000) }], &MARKS);
+        space.update(at(1), &[free(1_000), DiskSample { inodes: Some(39), ..free(1_000) }], &THRESHOLDS);
         assert_eq!(space.level(), DiskSpace::Low);
-        space.update(at(1), &[free(100), free(1_000)], &MARKS);
+        space.update(at(1), &[free(100), free(1_000)], &THRESHOLDS);
         assert_eq!(space.level(), DiskSpace::Full);
         let uncounted = DiskSample { inodes: None, ..free(1_000) };
-        space.update(at(1), &[uncounted], &MARKS);
+        space.update(at(1), &[uncounted], &THRESHOLDS);
         assert_eq!(space.level(), DiskSpace::Sufficient, "a file system that does not count inodes has enough of them");
     }
 
@@ -217,8 +217,8 @@ mod tests {
         let mut space = DiskSpaceMonitor::default();
         let mut measure = |bytes, ballast| {
             let disks = [DiskSample { ballast, ..free(bytes) }];
-            space.update(at(1), &disks, &MARKS);
-            (space.level(), space.ballast_action(&disks, &MARKS))
+            space.update(at(1), &disks, &THRESHOLDS);
+            (space.level(), space.ballast_action(&disks, &THRESHOLDS))
         };
         assert_eq!(measure(1_000, 0), (DiskSpace::Sufficient, Some(BallastAction::Restore)));
         assert_eq!(measure(900, 100), (DiskSpace::Sufficient, None));
@@ -233,8 +233,8 @@ mod tests {
     #[test]
     fn a_full_disk_accepts_records_during_the_grace_period() {
         let mut space = DiskSpaceMonitor::default();
-        assert!(space.update(at(1), &[free(10)], &MARKS));
-        assert!(!space.update(at(2), &[free(10)], &MARKS));
+        assert!(space.update(at(1), &[free(10)], &THRESHOLDS));
+        assert!(!space.update(at(2), &[free(10)], &THRESHOLDS));
         assert!(!space.refuses_records(at(1)));
         assert!(space.refuses_records(at(2)));
     }
@@ -242,10 +242,11 @@ mod tests {
     #[test]
     fn inconsistent_thresholds_are_reported_by_name() {
         assert_eq!(DiskThresholds::default().validate(), Ok(()));
-        assert_eq!(MARKS.validate(), Ok(()));
+        assert_eq!(THRESHOLDS.validate(), Ok(()));
         let none = DiskThresholds { soft_bytes: 0, hard_bytes: 0, soft_inodes: 0, hard_inodes: 0, ballast_bytes: 0 };
         assert_eq!(none.validate(), Ok(()));
-        let violations = DiskThresholds { hard_bytes: 400, hard_inodes: 41, ..MARKS }.validate().expect_err("refused");
+        let violations =
+            DiskThresholds { hard_bytes: 400, hard_inodes: 41, ..THRESHOLDS }.validate().expect_err("refused");
         assert!(
             violations[0].contains("disk_soft_bytes (400) must be more than disk_hard_bytes (400)"),
             "{violations:?}"

@@ -198,14 +198,14 @@ async fn assigned_and_permitted(sessions: &mut [(u64, SocketAddr, Session)], lea
             last_index: LogIndex(5),
             ..ReplicaReport::default()
         };
-        let beat = Heartbeat {
+        let heartbeat = Heartbeat {
             seq: 1,
             sent: BootTime(7),
             disk_ok: true,
             reports: replicas.iter().map(report).collect(),
             ..Heartbeat::default()
         };
-        session.up.send(SessionUp::Heartbeat(beat).into()).await.expect("the queue has capacity");
+        session.up.send(SessionUp::Heartbeat(heartbeat).into()).await.expect("the queue has capacity");
         let _ = address;
     }
     let (_, _, session) = sessions.iter_mut().find(|(_, address, _)| *address == leader).expect("a session");

@@ -26,7 +26,8 @@ fn files(extensions: &[&str]) -> Vec<PathBuf> {
     while let Some(folder) = folders.pop() {
         for path in folder.read_dir().expect("a readable folder").map(|entry| entry.expect("an entry").path()) {
             // At the top level, skip build output, cluster data and whatever else a developer keeps there.
-            let tracked = ["docs", "deploy"].iter().any(|name| path.ends_with(name)) || path.join("Cargo.toml").exists();
+            let tracked =
+                ["docs", "deploy"].iter().any(|name| path.ends_with(name)) || path.join("Cargo.toml").exists();
             if path.is_dir() && (folder != root || tracked) {
                 folders.push(path);
             } else if path.extension().is_some_and(|actual| extensions.iter().any(|wanted| actual == *wanted)) {

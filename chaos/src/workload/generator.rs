@@ -158,7 +158,9 @@ impl OpenLoop {
     /// The producer cannot be created.
     pub async fn start(client: &Client, spec: LoadSpec, rate: f64, limit: Option<u64>) -> Result<Self, Error> {
         if spec.producers != 1 || rate <= 0.0 || spec.keys == 0 {
-            return Err(Error::new("an open-loop load needs exactly one producer, at least one key and a rate above 0"));
+            return Err(Error::new(
+                "an open-loop load needs exactly one producer, at least one key and a rate above 0",
+            ));
         }
         let producer = producer(client, &spec).await?;
         let (tracker, topic) = (LoadTracker::new(spec.run_id), spec.topic.clone());

@@ -28,7 +28,7 @@ fn consume_all(cluster: &Cluster, count: usize) -> Vec<(u32, u64, Vec<u8>)> {
 }
 
 /// Partitions are read concurrently, so only the order within each is fixed.
-fn by_place(mut read: Vec<(u32, u64, Vec<u8>)>) -> Vec<(u32, u64, Vec<u8>)> {
+fn sorted_by_offset(mut read: Vec<(u32, u64, Vec<u8>)>) -> Vec<(u32, u64, Vec<u8>)> {
     read.sort();
     read
 }
@@ -108,7 +108,7 @@ fn all_rows_arrive_once_and_in_order_across_a_failover() {
     let again = quorate(&cluster, &args).ok().json();
     assert_eq!(again["committed"], rows);
     assert_eq!(again["duplicates"], rows);
-    assert!(by_place(consume_all(&cluster, rows)) == by_place(first.clone()), "the log changed");
+    assert!(sorted_by_offset(consume_all(&cluster, rows)) == sorted_by_offset(first.clone()), "the log changed");
     // Use linearizable end offsets, because `topic describe` may be 500 ms behind.
     let ends: u64 = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
@@ -126,13 +126,13 @@ fn all_rows_arrive_once_and_in_order_across_a_failover() {
         assert!(text.contains(&word), "{word} is missing: {text}");
     }
     duplicates_name_their_originals(&cluster, &first);
-    a_reader_ends_with_the_one_it_writes_to(&cluster);
-    a_time_is_where_reading_begins(&cluster, rows);
+    consume_exits_when_its_pipe_closes(&cluster);
+    consume_starts_at_a_time(&cluster, rows);
     a_restarted_node_is_a_follower_again(&cluster, killed);
 }
 
 /// Like `consume … | head -1`: the consumer must notice the closed pipe although no further record arrives.
-fn a_reader_ends_with_the_one_it_writes_to(cluster: &Cluster) {
+fn consume_exits_when_its_pipe_closes(cluster: &Cluster) {
     let mut command = cluster.command();
     let mut reader =
         command.args(["consume", "orders", "--from", "earliest"]).stdout(Stdio::piped()).spawn().expect("runs");
@@ -158,7 +158,7 @@ fn times(cluster: &Cluster, from: &str, count: usize) -> Vec<(u64, String)> {
 }
 
 /// `--from TIME` starts at the first record whose log time is at or after that time.
-fn a_time_is_where_reading_begins(cluster: &Cluster, rows: usize) {
+fn consume_starts_at_a_time(cluster: &Cluster, rows: usize) {
     let end = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let ends = quorate_chaos::audit::end_offsets(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));

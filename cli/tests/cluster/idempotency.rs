@@ -38,7 +38,7 @@ fn publish(cluster: &Cluster, key: &str, more: &[&str]) -> CommandOutput {
 fn outcomes_stay_true_across_kills_and_restarts() {
     // With so few keys in memory, nearly every duplicate is detected through the key index on disk.
     let mut cluster = cluster_with_config("keys_in_memory = 4");
-    keys_are_asked_for_and_decided(&cluster);
+    keys_are_looked_up_and_resolved(&cluster);
     keys_that_are_too_old_and_late_messages_are_refused_by_name(&cluster);
     let undecided = a_publisher_dies_and_every_row_is_settled(&cluster);
     for node in 1..=quorate_chaos::cluster::layout::NODES {
@@ -48,13 +48,13 @@ fn outcomes_stay_true_across_kills_and_restarts() {
             "node-{node} made too few lookups in its key index:\n{page}"
         );
     }
-    a_named_publisher_goes_on_wherever_it_was_killed(&cluster);
-    a_named_publisher_passes_no_gap(&cluster);
-    the_later_of_two_publishers_with_one_name_goes_on(&cluster);
-    questions_go_on_while_leaders_die(&cluster);
+    a_named_producer_resumes_after_kills(&cluster);
+    a_named_producer_stops_at_a_failed_row(&cluster);
+    a_newer_session_fences_the_older_one(&cluster);
+    lookups_continue_during_failovers(&cluster);
     records_without_keys_are_decided(&cluster);
     let application = runtime();
-    let abandoned = a_key_whose_record_was_given_up_waits_until_it_is_settled(&cluster, &application);
+    let abandoned = an_abandoned_record_halts_its_key(&cluster, &application);
     a_recreated_topic_does_not_resolve_old_records(&cluster, &application, abandoned);
     drop(application);
     reading_begins_at_a_time(&cluster);
@@ -68,7 +68,7 @@ fn outcomes_stay_true_across_kills_and_restarts() {
     for key in undecided.iter().take(3) {
         assert_eq!(query(&cluster, "outcome", key, Some("account-9")).1, "void", "{key}");
     }
-    without_a_majority_nothing_is_known(&cluster);
+    resolve_is_indeterminate_without_a_majority(&cluster);
 }
 
 /// Corrupts, truncates or deletes the key index of each node. All three are rebuilt from the log.
@@ -81,7 +81,7 @@ fn damage_the_key_indexes(cluster: &Cluster) {
     std::fs::remove_file(file(3)).expect("the key index exists");
 }
 
-fn keys_are_asked_for_and_decided(cluster: &Cluster) {
+fn keys_are_looked_up_and_resolved(cluster: &Cluster) {
     publish(cluster, "paid", &[]).ok();
     let (done, answer) = query(cluster, "outcome", "paid", Some("account-7"));
     let reported = done.ok().json();
@@ -229,7 +229,7 @@ fn wait_for_more(cluster: &Cluster, more: u64) {
 
 /// A named producer without idempotency keys or local state resumes correctly after random kills. Some kills also hit
 /// the partition leader.
-fn a_named_publisher_goes_on_wherever_it_was_killed(cluster: &Cluster) {
+fn a_named_producer_resumes_after_kills(cluster: &Cluster) {
     let file = gateway_file(cluster, "gw-3", GATEWAY_ROWS);
     let seed = rand::random();
     println!("killed by seed {seed}");
@@ -270,7 +270,7 @@ fn a_named_publisher_goes_on_wherever_it_was_killed(cluster: &Cluster) {
 }
 
 /// A row that cannot be published stops a named producer, because a later run would skip that row.
-fn a_named_publisher_passes_no_gap(cluster: &Cluster) {
+fn a_named_producer_stops_at_a_failed_row(cluster: &Cluster) {
     let file = gateway_file(cluster, "gw-6", 5);
     let original = std::fs::read_to_string(&file).expect("readable");
     std::fs::write(&file, original.replace("gw-6,account-2,2", "gw-6")).expect("writable");
@@ -286,7 +286,7 @@ fn a_named_publisher_passes_no_gap(cluster: &Cluster) {
 }
 
 /// Of two processes with the same producer name, the newer one continues and the older one is fenced.
-fn the_later_of_two_publishers_with_one_name_goes_on(cluster: &Cluster) {
+fn a_newer_session_fences_the_older_one(cluster: &Cluster) {
     const ROWS: usize = 600;
     let file = gateway_file(cluster, "gw-4", ROWS);
     let older = gateway(cluster, "gw-4", &file, &["--rate", "50"]).spawn().expect("runs");
@@ -328,7 +328,7 @@ async fn longest_lookup(client: &Client, prefix: &str, leader: ProcessId) -> Dur
 }
 
 /// Lookups and resolves continue, with bounded latency, while the leader is killed.
-fn questions_go_on_while_leaders_die(cluster: &Cluster) {
+fn lookups_continue_during_failovers(cluster: &Cluster) {
     const KILLS: usize = 3;
     let mut waits: Vec<Duration> = runtime().block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
@@ -421,10 +421,7 @@ async fn publish_without_a_majority(
 }
 
 /// `halt_key`, the default: nothing overtakes a record that may be missing.
-fn a_key_whose_record_was_given_up_waits_until_it_is_settled(
-    cluster: &Cluster,
-    runtime: &Runtime,
-) -> (Client, Arc<Unresolved>) {
+fn an_abandoned_record_halts_its_key(cluster: &Cluster, runtime: &Runtime) -> (Client, Arc<Unresolved>) {
     runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let view = ClusterView::new(&client);
@@ -488,7 +485,7 @@ fn reading_begins_at_a_time(cluster: &Cluster) {
     assert_eq!(found, ["0 first\n", "1 second\n", "2 third\n"]);
 }
 
-fn without_a_majority_nothing_is_known(cluster: &Cluster) {
+fn resolve_is_indeterminate_without_a_majority(cluster: &Cluster) {
     kill_nodes(cluster, &[1, 2]);
     let args = ["resolve", "orders", "paid", "--key", "account-7", "--timeout", "1s", "--output", "json"];
     // A leader that lost its followers answers until it is fenced.

@@ -163,7 +163,7 @@ pub fn choose_including_leaving(
         let failed = Reverse(failed.filter(|_| inputs.demote_failed_candidates));
         // In a joint configuration with a member down, only the current candidate has contact with both majorities. It
         // would get every permit, although only a longer log can win.
-        let has_quorum = report.has_quorum_contact || two_memberships || !inputs.demote_failed_candidates;
+        let has_quorum = report.hears_quorum || two_memberships || !inputs.demote_failed_candidates;
         let not_evacuating =
             !inputs.view.is_draining(inputs.directory, node) && !inputs.view.is_degraded(node, inputs.now);
         let pinned = partition.pinned_node == Some(node);

@@ -388,7 +388,7 @@ impl ElectionState {
         let voters =
             partition.replicas.iter().filter_map(|(replica, node)| available_voter(inputs, partition, *replica, *node));
         let (rejecting, accepting): (Vec<_>, Vec<_>) = voters.partition(|report| report.refused_epoch == last.epoch);
-        let majority = accepting.iter().filter(|report| report.has_quorum_contact).count() >= partition.majority();
+        let majority = accepting.iter().filter(|report| report.hears_quorum).count() >= partition.majority();
         if rejecting.is_empty() || (majority && inputs.now < last.election_deadline) {
             return Vec::new();
         }

@@ -514,6 +514,6 @@ fn flushed(report: &ReplicaReport) -> FlushedPosition {
 fn election_state(r: &ReplicaReport) -> impl PartialEq {
     (
         (r.replica, r.role, r.leader, r.term, r.fence_lost, r.leader_silent, r.serving),
-        (r.suspect_log, r.resigned_for_fence, r.has_quorum_contact, r.wants_permit, r.refused_epoch),
+        (r.suspect_log, r.resigned_for_fence, r.hears_quorum, r.wants_permit, r.refused_epoch),
     )
 }

@@ -20,7 +20,7 @@ pub enum ObserverEffect {
         /// The recipient.
         node: NodeId,
         /// The traffic class.
-        lane: TrafficClass,
+        class: TrafficClass,
         /// The message.
         envelope: Box<Envelope>,
     },

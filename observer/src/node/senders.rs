@@ -72,7 +72,7 @@ pub(super) struct PeerSender {
 }
 
 impl PeerSink for PeerSender {
-    fn deliver(&self, _from: NodeId, _lane: TrafficClass, envelopes: Envelopes) {
+    fn deliver(&self, _from: NodeId, _class: TrafficClass, envelopes: Envelopes) {
         self.mailbox.push_all(envelopes.into_iter().map(|e| ShellEvent::Core(ObserverEvent::Peer(e))));
     }
 

@@ -169,7 +169,7 @@ impl Shell {
     fn execute(&mut self, effect: ObserverEffect) {
         match effect {
             ObserverEffect::Persist(write) => self.wal_requests.push(WalRequest::Persist(write)),
-            ObserverEffect::Send { node, lane, envelope } => self.transport.send(node, lane, envelope),
+            ObserverEffect::Send { node, class, envelope } => self.transport.send(node, class, envelope),
             ObserverEffect::Gossip(gossip) => self.transport.gossip(&gossip),
             ObserverEffect::Session { session, message } => {
                 if let SessionDown::Permits(permits) = message.as_ref() {

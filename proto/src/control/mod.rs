@@ -159,7 +159,7 @@ pub struct ReplicaReport {
     /// Applied index.
     pub applied: LogIndex,
     /// It has heard from a majority of the replicas' nodes, counting its own, within the fence timeout.
-    pub has_quorum_contact: bool,
+    pub hears_quorum: bool,
     /// It is a leader that has lost quorum contact.
     pub fence_lost: bool,
     /// It is a follower that has not heard from its leader for longer than the fence timeout.

@@ -68,7 +68,7 @@ fn report() -> impl Strategy<Value = ReplicaReport> {
             last_index: LogIndex(ids.6),
             committed: LogIndex(ids.2),
             applied: LogIndex(ids.3),
-            has_quorum_contact: flags[0],
+            hears_quorum: flags[0],
             fence_lost: flags[1],
             leader_silent: flags[2],
             suspect_log: flags[3],

@@ -82,8 +82,8 @@ impl RequestDecoder {
             return Ok(Decoded::Message(self.read(length, length).await?, None));
         }
         let connection = Arc::clone(&self.connection);
-        let (first_in_line, bytes) = (connection.large_request_lock.try_lock(), length as u64);
-        let memory = if first_in_line.is_ok() {
+        let (exclusive, bytes) = (connection.large_request_lock.try_lock(), length as u64);
+        let memory = if exclusive.is_ok() {
             tokio::time::timeout(MEMORY_TIMEOUT, connection.socket.pause_during(self.budget.acquire(bytes))).await.ok()
         } else {
             // Another large message of this connection needs the socket, so do not pause it. Leave a quarter for other
@@ -171,7 +171,7 @@ mod tests {
     }
 
     /// Reads the next publish and returns its tag, as `Err` if it was refused.
-    async fn fate(messages: &mut RequestDecoder) -> Result<Result<u64, u64>, Code> {
+    async fn next_tag(messages: &mut RequestDecoder) -> Result<Result<u64, u64>, Code> {
         let length = messages.next_length().await.map_err(|status| status.code())?.expect("another message follows");
         Ok(match messages.read_message(length).await.map_err(|status| status.code())? {
             Decoded::Message(bytes, _) => Ok(PublishRequest::decode(bytes).expect("the message is unchanged").tag),
@@ -187,7 +187,7 @@ mod tests {
             all.chunks(frame).for_each(|bytes| client.unbounded_send(Bytes::copy_from_slice(bytes)).expect("open"));
             drop(client);
             for tag in 1..=4 {
-                assert_eq!(fate(&mut messages).await, Ok(Ok(tag)));
+                assert_eq!(next_tag(&mut messages).await, Ok(Ok(tag)));
             }
             assert_eq!(messages.next_length().await.expect("a clean end"), None);
         }
@@ -202,12 +202,12 @@ mod tests {
             client.unbounded_send(publish(tag, bytes)).expect("open");
         }
         let others = memory.try_acquire(2 << 20);
-        let mut first = Box::pin(fate(&mut messages));
+        let mut first = Box::pin(next_tag(&mut messages));
         assert!((&mut first).now_or_never().is_none() && !reads());
         assert_eq!(first.await, Ok(Err(u64::MAX)));
         assert!(reads());
-        assert_eq!(fate(&mut messages).await, Ok(Ok(2)));
-        let mut third = Box::pin(fate(&mut messages));
+        assert_eq!(next_tag(&mut messages).await, Ok(Ok(2)));
+        let mut third = Box::pin(next_tag(&mut messages));
         assert!((&mut third).now_or_never().is_none());
         drop(others);
         assert_eq!(third.await, Ok(Ok(3)));
@@ -219,13 +219,13 @@ mod tests {
         let halves = (0..20).map(|tag| {
             let (client, mut messages) = call(&greedy, &memory);
             client.unbounded_send(publish(tag, MIB).slice(..MIB / 2)).expect("open");
-            async move { (fate(&mut messages).await, client).0 }
+            async move { (next_tag(&mut messages).await, client).0 }
         });
         let mut halves = Box::pin(futures::future::join_all(halves));
         assert!((&mut halves).now_or_never().is_none());
         let (client, mut messages) = call(&connection(), &memory);
         client.unbounded_send(publish(77, MIB)).expect("open");
-        assert_eq!(fate(&mut messages).now_or_never(), Some(Ok(Ok(77))));
+        assert_eq!(next_tag(&mut messages).now_or_never(), Some(Ok(Ok(77))));
         assert_eq!(halves.await, [Err(Code::Unavailable); 20]);
         assert_eq!(memory.available(), memory.limit());
     }
@@ -240,7 +240,7 @@ mod tests {
                     tokio::time::sleep(STALL_TIMEOUT / 2).await;
                 }
             });
-            assert_eq!(fate(&mut messages).await, expected);
+            assert_eq!(next_tag(&mut messages).await, expected);
         }
     }
 
@@ -256,7 +256,7 @@ mod tests {
             let (client, mut messages) = call(&connection(), &ByteSemaphore::new(1 << 20));
             client.unbounded_send(bytes.into()).expect("open");
             drop(client);
-            assert_eq!(fate(&mut messages).await, Err(code), "{bytes:?}");
+            assert_eq!(next_tag(&mut messages).await, Err(code), "{bytes:?}");
         }
     }
 }

@@ -193,8 +193,8 @@ mod tests {
     use crate::limits::ResponseBudget;
 
     /// Decodes the chunks as a client would.
-    fn received<M: Message + Default>(pieces: &Chunks) -> M {
-        let bytes = pieces.concat();
+    fn received<M: Message + Default>(chunks: &Chunks) -> M {
+        let bytes = chunks.concat();
         assert_eq!(
             (bytes[0], u32::from_be_bytes(bytes[1..5].try_into().unwrap()) as usize),
             (0, bytes.len() - PREFIX_LEN)

@@ -84,7 +84,7 @@ impl ReplicaService {
             disk_id: self.disk.to_string(),
             end_offset: stored.as_ref().map_or(0, |stored| stored.next.get()),
         };
-        let (out, answers) = mpsc::channel(RESPONSE_QUEUE_LEN);
+        let (out, responses) = mpsc::channel(RESPONSE_QUEUE_LEN);
         let range = verify_range(request, stored.as_ref());
         let mut reporter = Reporter::new(out, identity, permit, request.bytes_per_second);
         match (stored, damage) {
@@ -98,7 +98,7 @@ impl ReplicaService {
                 tokio::spawn(async move { reporter.finish().await });
             }
         }
-        Ok(ReceiverStream::new(answers))
+        Ok(ReceiverStream::new(responses))
     }
 
     /// Verifies on a new thread, which ends with the call.
@@ -288,7 +288,7 @@ impl Replica for ReplicaService {
     type VerifyStream = Pin<Box<dyn Stream<Item = Result<VerifyResponse, Status>> + Send>>;
 
     async fn verify(&self, call: Request<v1::VerifyRequest>) -> Result<Response<Self::VerifyStream>, Status> {
-        let answers = self.begin(&identity::caller(call.extensions())?, call.get_ref()).await.map_err(status)?;
-        Ok(Response::new(Box::pin(answers)))
+        let responses = self.begin(&identity::caller(call.extensions())?, call.get_ref()).await.map_err(status)?;
+        Ok(Response::new(Box::pin(responses)))
     }
 }

@@ -99,8 +99,8 @@ async fn serve(
                 }
                 let message = FetchMessage::from(response);
                 credit = credit.saturating_sub(message.encoded_len() as u64);
-                let (pieces, written) = message.into_push();
-                if out.send(pieces).await.is_err() {
+                let (chunks, written) = message.into_push();
+                if out.send(chunks).await.is_err() {
                     return Ok(End::Finished);
                 }
                 unwritten = Some(written);

@@ -128,7 +128,7 @@ pub(super) struct PeerEvents {
 }
 
 impl PeerSink for PeerEvents {
-    fn deliver(&self, from: NodeId, _lane: TrafficClass, envelopes: Envelopes) {
+    fn deliver(&self, from: NodeId, _class: TrafficClass, envelopes: Envelopes) {
         let event = |envelope| ShellEvent::Core(NodeEvent::Peer { from, envelope });
         self.post.push_all(envelopes.into_iter().map(event));
     }

@@ -373,18 +373,18 @@ mod tests {
     #[test]
     fn an_idle_partition_is_evicted_before_a_busy_one() {
         let budget = TailCacheBudget::new(100);
-        let (resting, busy) = (view_in(&budget), view_in(&budget));
-        for view in [&resting, &busy] {
+        let (idle, busy) = (view_in(&budget), view_in(&budget));
+        for view in [&idle, &busy] {
             view.set_view(leading(0));
         }
-        resting.append(&(0..8).map(|n| entry(n, n + 1, 10)).collect::<Vec<_>>());
+        idle.append(&(0..8).map(|n| entry(n, n + 1, 10)).collect::<Vec<_>>());
         (0..8).for_each(|n| busy.append(&[entry(n, n + 1, 10)]));
-        for view in [&resting, &busy] {
+        for view in [&idle, &busy] {
             view.set_view(leading(8));
         }
         assert!(budget.used() <= 100);
         assert!(matches!(busy.read(Offset(0), 10, 0).1, TailRead::Hit(..)), "the newest batches stay cached");
-        assert!(matches!(resting.read(Offset(0), 10, 0).1, TailRead::Miss));
+        assert!(matches!(idle.read(Offset(0), 10, 0).1, TailRead::Miss));
     }
 
     #[test]

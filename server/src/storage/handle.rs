@@ -36,7 +36,7 @@ struct BufferedAppends {
 pub(super) enum Command {
     Open { group: GroupId },
     CommitSnapshot { group: GroupId, snapshot: CompleteSnapshot, reply: Sender<Result<Checkpoint, StorageError>> },
-    Append { group: GroupId, entries: Vec<AppliedEntry>, bytes: u64, waiting: Arc<AtomicU64> },
+    Append { group: GroupId, entries: Vec<AppliedEntry>, bytes: u64, queued_bytes: Arc<AtomicU64> },
     Checkpoint { group: GroupId, index: LogIndex, term: Term, state: Bytes },
     BuildSnapshot { group: GroupId, to: ReplicaId },
     Staged { group: GroupId, checkpoint: Checkpoint },
@@ -119,7 +119,7 @@ impl StorageHandle {
             .sum::<usize>() as u64;
         queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let command = Command::Append { group, entries, bytes, waiting: Arc::clone(queued_bytes) };
+        let command = Command::Append { group, entries, bytes, queued_bytes: Arc::clone(queued_bytes) };
         let mut buffered = self.buffered.lock().expect("no thread panics while it holds the queue");
         buffered.bytes += bytes;
         buffered.commands.push(command);

@@ -356,7 +356,7 @@ impl<F: Fn(StorageNotice)> Worker<F> {
                 };
                 let _ = reply.send(placed);
             }
-            Command::Append { group, entries, bytes, waiting } => {
+            Command::Append { group, entries, bytes, queued_bytes: waiting } => {
                 self.retry_while_disk_full(|worker| worker.files(group)?.append(&entries))?;
                 drop(entries);
                 self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);

@@ -282,7 +282,7 @@ impl<P: Policy> World<P> {
                     self.observer_flush(id);
                 }
             }
-            ObserverEffect::Send { node, lane: _, envelope } => {
+            ObserverEffect::Send { node, class: _, envelope } => {
                 let message = &envelope.message;
                 let (kind, at, commit) = (message.get_msg_type(), message.index, message.commit);
                 self.trace.line(

@@ -45,7 +45,7 @@ pub fn restart_observers_with_fake_clocks(cluster: &mut Cluster) {
         until("the observer to exit", || (!old.is_alive()).then_some(()));
         let path = cluster.files().config(&format!("observer-{id}"));
         let text = std::fs::read_to_string(&path).expect("a configuration");
-        let more = format!("drill_wall_clock_file = \"{}\"\ndeleted_topics_kept_s = 3\n", file.display());
+        let more = format!("drill_wall_clock_file = \"{}\"\ndeleted_topic_retention_s = 3\n", file.display());
         std::fs::write(&path, more + &text).expect("writable");
         cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
         until("the observer to be back", || {
@@ -109,7 +109,7 @@ fn low(cluster: &Cluster, topic: &str) -> Option<u64> {
 }
 
 /// Log time continues as before, and nothing expires, until an operator accepts the new time.
-pub fn steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(cluster: &Cluster) {
+pub fn clock_jumps_pause_expiry_until_accepted(cluster: &Cluster) {
     // Records that are too old after each step, and a topic that is used all the time.
     quorate(cluster, &["topic", "create", TOPIC, "--retention-age", "1min", "--retention-bytes", "1GiB"]).ok();
     quorate(cluster, &["topic", "create", BUSY]).ok();
@@ -164,14 +164,14 @@ pub fn steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(cl
 }
 
 /// A step below the clock-jump threshold is applied without an alarm.
-pub fn records_go_by_age(cluster: &Cluster) {
+pub fn records_expire_by_age(cluster: &Cluster) {
     set_clocks(cluster, clock_offset(cluster) + 240);
     until("records older than a minute to expire", || (low(cluster, TOPIC) == Some(ROWS as u64)).then_some(()));
     assert_eq!(expiry_paused(cluster), [false; 3]);
     assert_eq!(publish(cluster, TOPIC, 0, ROWS), (ROWS.into(), ROWS.into()), "their keys are remembered");
 }
 
-pub fn the_data_of_a_deleted_topic_go_after_their_time(cluster: &Cluster) {
+pub fn a_deleted_topic_is_purged(cluster: &Cluster) {
     let group = describe(cluster, TOPIC)["group_id"].as_u64().expect("a group").to_string();
     let folder = |id| cluster.files().data(&format!("node-{id}")).join("partitions").join(&group);
     let folders = || [1, 2, 3].map(|id| folder(id).exists());
@@ -185,7 +185,7 @@ pub fn the_data_of_a_deleted_topic_go_after_their_time(cluster: &Cluster) {
 }
 
 /// No running process sees this step. The processes detect it by comparing with their stored time.
-pub fn a_step_while_every_process_is_down_raises_the_alarm_too(cluster: &mut Cluster) {
+pub fn a_clock_jump_during_a_full_outage_is_detected(cluster: &mut Cluster) {
     const NEW: &str = "made-since";
     let off = clock_offset(cluster);
     cluster.kill_all();
@@ -209,7 +209,7 @@ pub fn a_step_while_every_process_is_down_raises_the_alarm_too(cluster: &mut Clu
 }
 
 /// No partition log records this step, so each partition must detect that it missed one.
-pub fn a_step_that_is_accepted_while_the_data_nodes_are_down_deletes_nothing(cluster: &mut Cluster) {
+pub fn a_jump_accepted_while_nodes_are_down_deletes_nothing(cluster: &mut Cluster) {
     const DAY: &str = "kept-for-a-day";
     quorate(cluster, &["topic", "create", DAY, "--retention-age", "24h", "--retention-bytes", "1GiB"]).ok();
     publish(cluster, DAY, 0, ROWS);

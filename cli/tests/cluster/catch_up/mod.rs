@@ -109,21 +109,21 @@ fn a_node_far_behind_catches_up_by_snapshot_and_can_lead() {
     let wanted: Vec<String> = (0..BEFORE + MISSED).map(row).collect();
     assert!(rows == wanted, "{} rows read, {} wanted, each once and byte for byte", rows.len(), wanted.len());
     // The following checks reuse this cluster and its 16 MB of records.
-    retention::old_records_go_and_their_keys_stay(&cluster);
+    retention::retention_deletes_records_but_keeps_their_keys(&cluster);
     retention::a_deleted_topic_is_separate_from_its_recreation_and_can_be_restored(&cluster);
-    retention::a_topic_remembers_as_many_keys_as_it_says(&cluster);
-    a_backlog_is_read_while_publishing_goes_on(&cluster);
-    all_replicas_hold_the_same(&cluster);
+    retention::the_key_window_has_its_configured_size(&cluster);
+    a_backlog_is_read_during_publishing(&cluster);
+    all_replicas_are_identical(&cluster);
     clock_jumps::restart_observers_with_fake_clocks(&mut cluster);
-    clock_jumps::steps_of_wall_clocks_delete_nothing_until_an_operator_accepts_the_time(&cluster);
-    clock_jumps::records_go_by_age(&cluster);
-    clock_jumps::the_data_of_a_deleted_topic_go_after_their_time(&cluster);
-    clock_jumps::a_step_while_every_process_is_down_raises_the_alarm_too(&mut cluster);
-    clock_jumps::a_step_that_is_accepted_while_the_data_nodes_are_down_deletes_nothing(&mut cluster);
+    clock_jumps::clock_jumps_pause_expiry_until_accepted(&cluster);
+    clock_jumps::records_expire_by_age(&cluster);
+    clock_jumps::a_deleted_topic_is_purged(&cluster);
+    clock_jumps::a_clock_jump_during_a_full_outage_is_detected(&mut cluster);
+    clock_jumps::a_jump_accepted_while_nodes_are_down_deletes_nothing(&mut cluster);
 }
 
 /// One replica was restored from a snapshot and old records were deleted. The rest is identical on all three disks.
-fn all_replicas_hold_the_same(cluster: &Cluster) {
+fn all_replicas_are_identical(cluster: &Cluster) {
     let found = quorate(cluster, &["verify", "--output", "json"]).ok().json();
     assert_eq!((&found["schema"], &found["identical"]), (&"quorate.verify.v1".into(), &true.into()), "{found}");
     let topic = format!("default/{TOPIC}");
@@ -137,7 +137,7 @@ fn all_replicas_hold_the_same(cluster: &Cluster) {
 }
 
 /// Several readers read a backlog that has left the tail cache, while publishing continues.
-fn a_backlog_is_read_while_publishing_goes_on(cluster: &Cluster) {
+fn a_backlog_is_read_during_publishing(cluster: &Cluster) {
     let mut args = vec!["bench", "catch-up", "--backlog", "32MiB", "--readers", "3", "--rate", "300", "--seconds", "1"];
     args.extend(["--output", "json"]);
     let waits = |id| sample(&scrape(cluster.ports().node_metrics(id)), "quorate_catch_up_misses_total").unwrap_or(0.0);

@@ -52,7 +52,7 @@ fn segments(cluster: &Cluster) -> [Vec<(PathBuf, u64)>; 3] {
     [1, 2, 3].map(|id| below(&cluster.files().data(&format!("node-{id}"))))
 }
 
-pub fn old_records_go_and_their_keys_stay(cluster: &Cluster) {
+pub fn retention_deletes_records_but_keeps_their_keys(cluster: &Cluster) {
     let old = |(_, length): &&(PathBuf, u64)| *length > OLD_BYTES;
     assert!(segments(cluster).iter().all(|node| node.iter().any(|segment| old(&segment))), "one on every node");
     assert!(refused(cluster, &["topic", "alter", TOPIC, "--retention-bytes", "4KiB"])["message"]
@@ -99,7 +99,7 @@ fn publish_keyed(cluster: &Cluster, topic: &str, numbers: std::ops::Range<u32>) 
 }
 
 /// The size of the key window (protocol I7), and the limit that `topic create` enforces.
-pub fn a_topic_remembers_as_many_keys_as_it_says(cluster: &Cluster) {
+pub fn the_key_window_has_its_configured_size(cluster: &Cluster) {
     let wide = refused(cluster, &["topic", "create", "wide", "--partitions", "300"]);
     assert!(wide["message"].as_str().is_some_and(|text| text.contains("--keys ")), "{wide}");
     let text = quorate(cluster, &["topic", "create", "few", "--keys", "10000"]).ok().text();

@@ -52,7 +52,7 @@ impl Fixture {
             term: Term(3),
             last_term: Term(3),
             last_index: LogIndex(10),
-            has_quorum_contact: true,
+            hears_quorum: true,
             ..ReplicaReport::default()
         };
         change(&mut report);
@@ -152,7 +152,7 @@ fn candidates_are_ordered_by_quorum_term_failure_index_and_place() {
     assert_eq!(fixture.choice(&[2]), Some(2), "a greater last term goes before that");
     fixture.report(2, |r| {
         r.last_term = Term(4);
-        r.has_quorum_contact = false;
+        r.hears_quorum = false;
     });
     assert_ne!(fixture.choice(&[]), Some(2), "a replica without quorum contact ranks last");
 }
@@ -170,8 +170,8 @@ fn the_longest_log_outranks_quorum_contact_in_a_joint_configuration() {
     let task = fixture.directory.partition(GROUP).and_then(|p| p.change).expect("begun").task;
     let hear = |fixture: &mut Fixture| {
         fixture.report(1, |_| {});
-        fixture.report(2, |r| (r.last_index, r.has_quorum_contact) = (LogIndex(12), false));
-        fixture.report(3, |r| r.has_quorum_contact = false);
+        fixture.report(2, |r| (r.last_index, r.hears_quorum) = (LogIndex(12), false));
+        fixture.report(3, |r| r.hears_quorum = false);
     };
     hear(&mut fixture);
     assert_eq!(fixture.choice(&[]), Some(1));
@@ -422,7 +422,7 @@ fn a_candidate_blocked_by_a_longer_log_is_replaced_immediately_once() {
     });
     assert_eq!(issue(&mut fixture, &mut arbiter), None, "the third may still vote for it");
     let third = 6 - holder - other;
-    fixture.report(third, |r| r.has_quorum_contact = false);
+    fixture.report(third, |r| r.hears_quorum = false);
     let second = issue(&mut fixture, &mut arbiter).expect("no time is lost");
     assert_eq!(node_of(&fixture, &second), other);
     fixture.now += MS(10);
@@ -439,7 +439,7 @@ fn a_draining_voter_leads_if_its_log_is_the_longest() {
     let first = issue(&mut fixture, &mut arbiter).expect("a first permit");
     let holder = node_of(&fixture, &first);
     assert_ne!(holder, other);
-    fixture.report(6 - holder - other, |r| r.has_quorum_contact = false);
+    fixture.report(6 - holder - other, |r| r.hears_quorum = false);
     fixture.report(other, |r| {
         r.refused_epoch = first.epoch;
         r.last_index = LogIndex(11);

@@ -97,7 +97,7 @@ fn a_cancelled_change_keeps_the_members_and_retires_the_learner() {
 #[test]
 fn an_abandoned_replica_gets_no_lease_even_after_the_first_replacement() {
     let mut fixture = Fixture::with_topic();
-    let (given_up, alone) = (fixture.replica(1), fixture.replica(2));
+    let (abandoned, alone) = (fixture.replica(1), fixture.replica(2));
     fixture.begin(fixture.replica(3), 4).expect("node 4 is free");
     let permit = Permit { kind: PermitKind::SoleSurvivor, ..fixture.permit(1, 2).remove(0) };
     let permit = Permit { epoch: PermitEpoch(2), ..permit };
@@ -113,7 +113,7 @@ fn an_abandoned_replica_gets_no_lease_even_after_the_first_replacement() {
     fixture.begin(fixture.replica(3), 4).expect("node 4 is free again");
     fixture.advance(TaskId(2), ChangePhase::Promote);
     let partition = fixture.0.partition(GROUP).expect("there");
-    assert!(partition.sole_survivor.is_none() && partition.majority() == 2 && partition.lost.contains(&given_up));
+    assert!(partition.sole_survivor.is_none() && partition.majority() == 2 && partition.lost.contains(&abandoned));
     assert_eq!(fixture.lease(1, 7, 2), Applied::LeaseRefused, "the abandoned replica is still excluded");
 }
 

@@ -125,8 +125,8 @@ fn a_topic_is_purged_after_its_grace_period_and_its_replicas_retired() {
     assert_eq!(fixture.hosted_by(2).len(), 1);
     let replica = fixture.replica(2);
     fixture.apply_topic_command(TopicCommand::AdvanceGracePeriod { topic, elapsed: HOUR }).expect("aged");
-    let told = fixture.0.assignments_for(NodeId(2));
-    assert_eq!((told.replicas.len(), told.retired), (0, vec![(GroupId(2), replica)]));
+    let assignments = fixture.0.assignments_for(NodeId(2));
+    assert_eq!((assignments.replicas.len(), assignments.retired), (0, vec![(GroupId(2), replica)]));
     assert!(fixture.0.partitions().is_empty());
     assert_eq!(fixture.restore(topic).expect_err("too late").reason, Reason::UnknownTopic);
     assert_eq!(fixture.round_trip(), fixture.0);

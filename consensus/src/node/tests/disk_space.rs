@@ -37,7 +37,10 @@ fn a_leader_low_on_disk_space_refuses_only_new_publishes() {
     let refusal = cluster.refusal(1, refused);
     assert_eq!((refusal.reason, refusal.maybe_applied), (Reason::StorageFull, false));
     assert!(refusal.retry_after.is_some(), "{refusal}");
-    assert_eq!(cluster.heartbeats(1).last().map(|beat| (beat.disk_space, beat.partial)), Some((DiskSpace::Low, true)));
+    assert_eq!(
+        cluster.heartbeats(1).last().map(|heartbeat| (heartbeat.disk_space, heartbeat.partial)),
+        Some((DiskSpace::Low, true))
+    );
     cluster.settle();
     cluster.receipt(1, before);
     let again = cluster.publish(1, batch(0, 0, 1));

@@ -297,7 +297,9 @@ impl Cluster {
 
     pub(super) fn heartbeats(&self, id: u64) -> Vec<&Heartbeat> {
         let heartbeats = self.nodes[&id].sent_to_observers.iter();
-        heartbeats.filter_map(|(_, up)| if let SessionUp::Heartbeat(beat) = up { Some(beat) } else { None }).collect()
+        heartbeats
+            .filter_map(|(_, up)| if let SessionUp::Heartbeat(heartbeat) = up { Some(heartbeat) } else { None })
+            .collect()
     }
 
     /// Delivers all messages and finishes the jobs of all disks that are not stalled, until no work is left.

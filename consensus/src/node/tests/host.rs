@@ -167,9 +167,9 @@ impl Node {
                 self.key_index.extend(keys.iter().map(|(at, key)| (KeyLocation { block: id, slot: at }, key)));
                 later.push(NodeEvent::KeysIndexed { group, block: Arc::new(block) });
             }
-            NodeEffect::FindKeys { group, lookup: question, locations } => {
+            NodeEffect::FindKeys { group, lookup, locations } => {
                 let found = locations.iter().map(|place| (*place, self.key_index[place])).collect();
-                let answer = NodeEvent::KeysFound { group, lookup: question, found };
+                let answer = NodeEvent::KeysFound { group, lookup, found };
                 self.delayed_lookups.as_mut().unwrap_or(later).push(answer);
             }
             NodeEffect::BuildSnapshot { group, to } => {
@@ -206,7 +206,7 @@ pub(super) fn name_of(effect: &NodeEffect) -> String {
         NodeEffect::ServeUntil { .. } => "serve".into(),
         NodeEffect::Session { message, .. } => match &**message {
             SessionUp::Hello(_) => "hello".into(),
-            SessionUp::Heartbeat(beat) if beat.partial => "changes".into(),
+            SessionUp::Heartbeat(heartbeat) if heartbeat.partial => "changes".into(),
             SessionUp::Heartbeat(_) => "heartbeat".into(),
             SessionUp::Lease(_) => "lease".into(),
             SessionUp::Release { .. } => "release".into(),

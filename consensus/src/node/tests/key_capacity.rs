@@ -65,7 +65,7 @@ fn an_evicted_key_with_a_future_creation_time_is_not_voided() {
         let resolve = Resolve { ticket: Ticket(ticket + 1), group: GROUP, key: asked, meta, deadline: BootTime::MAX };
         cluster.event(1, NodeEvent::Resolve(resolve));
         cluster.settle();
-        [ticket, ticket + 1].map(|ticket| cluster.fate(1, ticket).expect("answered").expect("not refused"))
+        [ticket, ticket + 1].map(|ticket| cluster.key_status(1, ticket).expect("answered").expect("not refused"))
     };
     assert_eq!(ask(900, "1", 8 * 3_600), [KeyStatus::Evicted; 2]);
     assert_eq!(ask(902, "never sent", 1), [KeyStatus::Unseen, KeyStatus::Void]);

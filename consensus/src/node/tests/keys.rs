@@ -39,7 +39,7 @@ impl Cluster {
     }
 
     /// The answer to an outcome or resolve request, if there is one. Panics if there are two.
-    pub(super) fn fate(&self, id: u64, ticket: u64) -> Option<Result<KeyStatus, Refusal>> {
+    pub(super) fn key_status(&self, id: u64, ticket: u64) -> Option<Result<KeyStatus, Refusal>> {
         let mut answers = self.nodes[&id].key_outcomes.iter().filter(|(given, _)| *given == Ticket(ticket));
         let first = answers.next().map(|(_, result)| result.clone().map(|report| report.outcome));
         assert!(answers.next().is_none(), "answered twice");
@@ -58,13 +58,17 @@ fn an_outcome_read_waits_for_the_majority_and_reflects_applied_state() {
     cluster.settle();
     cluster.outcome(1, 1, "paid");
     cluster.outcome(1, 2, "lost");
-    assert_eq!((cluster.fate(1, 1), cluster.fate(1, 2)), (None, None), "not before the majority confirmed (R1)");
+    assert_eq!(
+        (cluster.key_status(1, 1), cluster.key_status(1, 2)),
+        (None, None),
+        "not before the majority confirmed (R1)"
+    );
     cluster.settle();
-    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))));
-    assert_eq!(cluster.fate(1, 2), Some(Ok(KeyStatus::Unseen)));
+    assert!(matches!(cluster.key_status(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))));
+    assert_eq!(cluster.key_status(1, 2), Some(Ok(KeyStatus::Unseen)));
     cluster.outcome(2, 3, "paid");
     assert_eq!(
-        cluster.fate(2, 3).map(|reported| reported.map_err(|refusal| refusal.reason)),
+        cluster.key_status(2, 3).map(|reported| reported.map_err(|refusal| refusal.reason)),
         Some(Err(Reason::NotLeader))
     );
 }
@@ -75,14 +79,14 @@ fn a_void_is_replicated_and_a_repeated_resolve_needs_no_entry() {
     let before = cluster.proposed(1);
     cluster.resolve(1, 1, "lost");
     cluster.resolve(1, 2, "other");
-    assert_eq!(cluster.fate(1, 1), None, "not before it is committed");
+    assert_eq!(cluster.key_status(1, 1), None, "not before it is committed");
     cluster.settle();
     for ticket in [1, 2] {
-        assert_eq!(cluster.fate(1, ticket), Some(Ok(KeyStatus::Void)));
+        assert_eq!(cluster.key_status(1, ticket), Some(Ok(KeyStatus::Void)));
     }
     assert_eq!(cluster.proposed(1), before + 2, "the second was queued while the first was in flight");
     cluster.resolve(1, 3, "lost");
-    assert_eq!(cluster.fate(1, 3), Some(Ok(KeyStatus::Void)));
+    assert_eq!(cluster.key_status(1, 3), Some(Ok(KeyStatus::Void)));
     assert_eq!(cluster.proposed(1), before + 2);
     // The void survives a restart and a failover.
     cluster.advance(100);
@@ -108,7 +112,7 @@ fn a_resolve_behind_a_publish_in_flight_reports_it_as_committed() {
     cluster.resolve(1, 1, "k");
     cluster.settle();
     assert!(cluster.receipt(1, publish).exceptions.is_empty());
-    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))), "the publish came first");
+    assert!(matches!(cluster.key_status(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))), "the publish came first");
 }
 
 #[test]
@@ -121,14 +125,14 @@ fn the_next_leader_resolves_what_an_isolated_leader_could_not() {
     cluster.resolve(1, 3, "late");
     cluster.outcome(1, 4, "late");
     cluster.advance(400);
-    let reported = |ticket| cluster.fate(1, ticket).expect("answered at the step-down").expect_err("refused");
+    let reported = |ticket| cluster.key_status(1, ticket).expect("answered at the step-down").expect_err("refused");
     assert!(reported(1).maybe_applied && !reported(3).maybe_applied);
     assert_eq!((reported(3).reason, reported(4).reason), (Reason::Fenced, Reason::Fenced));
     assert_eq!(reported(2).reason, Reason::NoLeader);
     cluster.elect(2);
     cluster.resolve(2, 5, "k");
     cluster.settle();
-    assert_eq!(cluster.fate(2, 5), Some(Ok(KeyStatus::Void)));
+    assert_eq!(cluster.key_status(2, 5), Some(Ok(KeyStatus::Void)));
 }
 
 #[test]
@@ -141,8 +145,8 @@ fn a_handoff_waits_for_a_resolve_in_flight() {
     cluster.settle();
     cluster.advance(50);
     assert!(cluster.serving(2));
-    assert_eq!(cluster.fate(1, 1), Some(Ok(KeyStatus::Void)));
+    assert_eq!(cluster.key_status(1, 1), Some(Ok(KeyStatus::Void)));
     cluster.outcome(2, 2, "k");
     cluster.settle();
-    assert_eq!(cluster.fate(2, 2), Some(Ok(KeyStatus::Void)));
+    assert_eq!(cluster.key_status(2, 2), Some(Ok(KeyStatus::Void)));
 }

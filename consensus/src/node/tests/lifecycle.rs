@@ -31,7 +31,7 @@ fn a_session_starts_with_a_hello_and_a_full_heartbeat() {
 fn a_heartbeat_waits_for_its_token_to_pass_through_the_wal() {
     let mut cluster = Cluster::with_leader();
     cluster.advance(1_000);
-    let full = |cluster: &Cluster| cluster.heartbeats(2).iter().filter(|beat| !beat.partial).count();
+    let full = |cluster: &Cluster| cluster.heartbeats(2).iter().filter(|heartbeat| !heartbeat.partial).count();
     let before = full(&cluster);
     cluster.advance(1_000);
     assert_eq!(full(&cluster), before + 2, "every 500 ms");
@@ -77,11 +77,11 @@ fn a_process_pause_is_not_mistaken_for_a_wal_stall() {
     // The process is paused for 1.1 s. The flush ends meanwhile, but the tick is first in the mailbox.
     cluster.now += Duration::from_millis(1_100);
     cluster.event(1, NodeEvent::Tick);
-    assert!(cluster.heartbeats(1).iter().all(|beat| beat.disk_ok));
+    assert!(cluster.heartbeats(1).iter().all(|heartbeat| heartbeat.disk_ok));
     cluster.nodes.get_mut(&1).expect("a node").disk_stalled = false;
     cluster.settle();
     cluster.advance(500);
-    assert!(cluster.heartbeats(1).iter().all(|beat| beat.disk_ok));
+    assert!(cluster.heartbeats(1).iter().all(|heartbeat| heartbeat.disk_ok));
 }
 
 #[test]
@@ -104,7 +104,8 @@ fn a_change_is_reported_at_once() {
     cluster.permit(1);
     cluster.settle();
     let heartbeats = cluster.heartbeats(2);
-    let change = heartbeats.iter().find(|beat| beat.partial).expect("without waiting for the periodic heartbeat (P2)");
+    let change =
+        heartbeats.iter().find(|heartbeat| heartbeat.partial).expect("without waiting for the periodic heartbeat (P2)");
     assert_eq!(change.reports[0].leader, Some(ReplicaId(11)));
 }
 
@@ -230,7 +231,9 @@ fn an_unassigned_replica_keeps_serving_and_is_reported() {
     cluster.advance(1_000);
     cluster.receipt(1, ticket);
     let heartbeats = cluster.heartbeats(1);
-    assert!(heartbeats.iter().any(|beat| !beat.partial && beat.reports.iter().any(|report| report.group == GROUP)));
+    assert!(heartbeats
+        .iter()
+        .any(|heartbeat| !heartbeat.partial && heartbeat.reports.iter().any(|report| report.group == GROUP)));
 }
 
 #[test]
@@ -270,7 +273,7 @@ fn a_quiescent_partition_ticks_rarely_but_still_detects_leader_silence() {
     cluster.advance(1_000);
     assert!(!cluster.report(2).leader_silent);
     cluster.advance(300);
-    let reported = cluster.heartbeats(2).into_iter().rfind(|beat| beat.partial).expect("reported at once");
+    let reported = cluster.heartbeats(2).into_iter().rfind(|heartbeat| heartbeat.partial).expect("reported at once");
     assert!(reported.reports[0].leader_silent);
     // The election timeout counts from the leader's last message (V4).
     cluster.advance(10_500);

@@ -119,10 +119,10 @@ fn a_quiescent_learner_reports_quorum_contact_in_the_next_heartbeat() {
         cluster.event(4, NodeEvent::Tick);
         cluster.settle();
         for (_, said) in std::mem::take(&mut cluster.nodes.get_mut(&4).expect("a node").sent_to_observers) {
-            let SessionUp::Heartbeat(beat) = said else { continue };
-            let hears = beat.reports.first().map_or(reported, |report| report.has_quorum_contact);
+            let SessionUp::Heartbeat(heartbeat) = said else { continue };
+            let hears = heartbeat.reports.first().map_or(reported, |report| report.hears_quorum);
             changes += usize::from(std::mem::replace(&mut reported, hears) != hears);
-            assert_eq!(reported, cluster.report(4).has_quorum_contact, "step {step}");
+            assert_eq!(reported, cluster.report(4).hears_quorum, "step {step}");
         }
     }
     assert!(changes > 20, "{changes}");

@@ -67,16 +67,16 @@ fn an_outcome_read_needs_a_serving_leader_after_the_index_lookup() {
     cluster.delay_lookups(1);
     cluster.outcome(1, 1, "paid");
     cluster.settle();
-    assert_eq!(cluster.fate(1, 1), None);
+    assert_eq!(cluster.key_status(1, 1), None);
     cluster.release_lookups(1);
-    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))));
+    assert!(matches!(cluster.key_status(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))));
     cluster.delay_lookups(1);
     cluster.outcome(1, 2, "paid");
     cluster.settle();
     cluster.blocked_links.extend([(1, 2), (1, 3), (2, 1), (3, 1)]);
     cluster.advance(1_300);
     cluster.release_lookups(1);
-    assert!(cluster.fate(1, 2).expect("answered").is_err(), "the leader is fenced, and another may lead by now");
+    assert!(cluster.key_status(1, 2).expect("answered").is_err(), "the leader is fenced, and another may lead by now");
 }
 
 #[test]
@@ -84,10 +84,10 @@ fn a_resolve_finds_a_spilled_key() {
     let mut cluster = cluster();
     cluster.resolve(1, 1, "paid");
     cluster.settle();
-    assert!(matches!(cluster.fate(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))));
+    assert!(matches!(cluster.key_status(1, 1), Some(Ok(KeyStatus::Committed(Offset(0), _)))));
     cluster.resolve(1, 2, "lost");
     cluster.settle();
-    assert_eq!(cluster.fate(1, 2), Some(Ok(KeyStatus::Void)));
+    assert_eq!(cluster.key_status(1, 2), Some(Ok(KeyStatus::Void)));
     let late = cluster.publish(1, keyed_batch(6, "lost"));
     cluster.settle();
     assert!(matches!(cluster.receipt(1, late).exceptions[0].kind, Some(Kind::Refused(_))), "void, also in the index");

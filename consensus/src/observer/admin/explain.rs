@@ -240,7 +240,7 @@ impl<P: Policy> Explainer<'_, P> {
             is_candidate: report.role == Role::Candidate,
             quarantined: report.role == Role::Quarantined,
             suspect_log: report.suspect_log,
-            has_quorum_contact: report.has_quorum_contact,
+            has_quorum_contact: report.hears_quorum,
             leader_silent: report.leader_silent,
             lag,
         });

@@ -219,7 +219,7 @@ impl<P: Policy> ObserverCore<P> {
                 self.disk.on_write(write.id, now);
                 out.push(ObserverEffect::Persist(write));
             }
-            ReplicaEffect::Send { class: lane, envelope } => log.send(now, lane, envelope, out),
+            ReplicaEffect::Send { class, envelope } => log.send(now, class, envelope, out),
             ReplicaEffect::Apply(entries) => self.apply(now, entries, out),
             ReplicaEffect::Restore { index, data, term } => log.restore(index, term, data, out),
             // All entries after the snapshot are cached, so these are compacted. The follower gets the snapshot.

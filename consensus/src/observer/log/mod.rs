@@ -176,7 +176,7 @@ impl<P: Policy> DirectoryLog<P> {
         if let Some(why) = self.replica.stale_reason(&envelope) {
             out.push(ObserverEffect::Note(Note::Dropped(why)));
             let answer = Box::new(envelope.stale_response(self.incarnation));
-            out.push(ObserverEffect::Send { node, lane: TrafficClass::Control, envelope: answer });
+            out.push(ObserverEffect::Send { node, class: TrafficClass::Control, envelope: answer });
             return;
         }
         self.replica.on_peer_frame(now, envelope.from);
@@ -184,11 +184,11 @@ impl<P: Policy> DirectoryLog<P> {
     }
 
     /// Sends a Raft message. The directory is small, so a snapshot is a single message among the appends.
-    pub fn send(&mut self, now: BootTime, lane: TrafficClass, envelope: Box<Envelope>, out: &mut Vec<ObserverEffect>) {
+    pub fn send(&mut self, now: BootTime, class: TrafficClass, envelope: Box<Envelope>, out: &mut Vec<ObserverEffect>) {
         let to = envelope.to;
-        let lane = if lane == TrafficClass::Snapshot { TrafficClass::Bulk } else { lane };
+        let class = if class == TrafficClass::Snapshot { TrafficClass::Bulk } else { class };
         let snapshot = envelope.message.has_snapshot() && !envelope.message.get_snapshot().get_data().is_empty();
-        out.push(ObserverEffect::Send { node: observer_of(to), lane, envelope });
+        out.push(ObserverEffect::Send { node: observer_of(to), class, envelope });
         if snapshot {
             // If the message is lost, Raft's probing notices it and builds another snapshot.
             self.with_replica(|replica, fx| replica.on_snapshot_sent(now, to, true, fx));

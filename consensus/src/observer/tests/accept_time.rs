@@ -50,8 +50,8 @@ fn only_forward_jumps_advance_the_accepted_jump_time() {
         (cluster.directory().time_accepted(), cluster.directory().clock_jump_accepted())
     };
     assert_eq!(accept_after(0).1, LogTime::ZERO, "idle partitions would needlessly restart their retention");
-    let (leap, remembered) = accept_after(25);
-    assert_eq!((remembered, accept_after(0).1), (leap, leap), "a repeated acceptance does not change it");
+    let (jump, remembered) = accept_after(25);
+    assert_eq!((remembered, accept_after(0).1), (jump, jump), "a repeated acceptance does not change it");
     let (back, remembered) = accept_after(-24);
     assert_eq!(remembered, back);
     let kept = Directory::decode(&cluster.directory().encode_for_nodes()).expect("a copy");

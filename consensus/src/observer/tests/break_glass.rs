@@ -87,13 +87,13 @@ fn the_exit_of_a_copy_does_not_prove_the_leader_dead() {
     cluster.run(MS(100));
     assert_eq!(cluster.directory().node(old).expect("registered").incarnation(), Incarnation(2));
     cluster.disconnect(old, true);
-    let told = cluster.exit_notice(old, SECRET);
+    let ticket = cluster.exit_notice(old, SECRET);
     let refused = |answer: &Result<(), Refusal>| answer.as_ref().is_err_and(|no| no.reason == Reason::RefusedUnsafe);
-    assert!(cluster.exits[&told].iter().any(refused), "{:?}", cluster.exits);
+    assert!(cluster.exits[&ticket].iter().any(refused), "{:?}", cluster.exits);
     assert_eq!(dead(&cluster), Incarnation::ZERO);
     cluster.nodes.values_mut().for_each(|node| node.campaigns = true);
     cluster.run_until("a successor", |w| w.all_led() && led_by(w, group()) != old);
-    let told = cluster.exit_notice(old, SECRET);
-    assert!(cluster.exits[&told].iter().any(Result::is_ok), "{:?}", cluster.exits);
+    let ticket = cluster.exit_notice(old, SECRET);
+    assert!(cluster.exits[&ticket].iter().any(Result::is_ok), "{:?}", cluster.exits);
     assert_eq!(dead(&cluster), Incarnation(2));
 }

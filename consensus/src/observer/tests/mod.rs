@@ -51,8 +51,9 @@ fn a_new_topic_gets_its_preferred_leaders_without_waiting() {
     assert_eq!(leaders.len(), 3, "leaders spread");
     let permits = cluster.permits(before);
     assert!(permits.iter().all(|(_, _, p)| p.predecessors_ended && p.epoch == PermitEpoch(1)));
-    let told: BTreeSet<NodeId> = permits.iter().filter(|(_, _, p)| p.group == group()).map(|(_, n, _)| *n).collect();
-    assert_eq!(told.len(), 3, "the permit is sent to every replica's node");
+    let recipients: BTreeSet<NodeId> =
+        permits.iter().filter(|(_, _, p)| p.group == group()).map(|(_, n, _)| *n).collect();
+    assert_eq!(recipients.len(), 3, "the permit is sent to every replica's node");
     assert!(permits.iter().all(|(o, ..)| Some(*o) == cluster.leader()), "only the observer leader sends permits");
 }
 
@@ -106,7 +107,7 @@ fn a_killed_leader_is_replaced_at_once_and_the_phases_add_up() {
     assert!(cluster.now.since(killed) <= MS(50), "took {:?}", cluster.now.since(killed));
     let new = led_by(&cluster, group());
     let report = cluster.nodes[&new].reports[&group()].clone();
-    let marks = FailoverTimings {
+    let timings = FailoverTimings {
         group: group(),
         term: report.term,
         permit_epoch: report.won_epoch,
@@ -116,7 +117,7 @@ fn a_killed_leader_is_replaced_at_once_and_the_phases_add_up() {
         first_ack: MS(20),
         last_served: None,
     };
-    cluster.send_from_node(new, SessionUp::FailoverTimings(marks));
+    cluster.send_from_node(new, SessionUp::FailoverTimings(timings));
     cluster.run_until("a record", |w| !w.directory().failovers().is_empty());
     let record = cluster.directory().failovers()[0].clone();
     assert_eq!((record.old_leader_node, record.new_leader_node), (old.get(), new.get()));
@@ -304,10 +305,10 @@ fn a_disk_failover_is_measured_from_the_stalled_flush() {
     let mut cluster = TestCluster::serving(1);
     let old = led_by(&cluster, group());
     let report = cluster.nodes[&old].reports[&group()].clone();
-    let (replica, term, stood) = (report.replica, report.term, Duration::from_millis(1_050));
+    let (replica, term, stalled_for) = (report.replica, report.term, Duration::from_millis(1_050));
     cluster.send_from_node(
         old,
-        SessionUp::Release { group: group(), replica, term, for_fence: false, flush_stall: stood },
+        SessionUp::Release { group: group(), replica, term, for_fence: false, flush_stall: stalled_for },
     );
     cluster.run_until("a record", |w| w.directory().failovers().iter().any(|f| f.cause == "disk"));
     let record = cluster.directory().failovers().iter().find(|f| f.cause == "disk").expect("just seen").clone();

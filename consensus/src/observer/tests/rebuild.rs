@@ -64,9 +64,9 @@ fn an_empty_directory_does_not_register_nodes_with_a_newer_copy() {
 #[test]
 fn a_new_directory_stays_unrelated_when_its_version_catches_up() {
     let mut cluster = TestCluster::serving(2);
-    let born = cluster.directory().created_at();
+    let created_at = cluster.directory().created_at();
     wiped(&mut cluster);
-    assert_ne!(cluster.directory().created_at(), born, "the directory has a new creation time");
+    assert_ne!(cluster.directory().created_at(), created_at, "the directory has a new creation time");
     for node in cluster.nodes.values_mut() {
         node.hello.cached_directory_version = DirectoryVersion(1);
     }

@@ -252,30 +252,30 @@ impl Rng {
 #[test]
 fn random_faults_lose_no_committed_entry() {
     for seed in 0..60 {
-        let mut dice = Rng(seed);
+        let mut rng = Rng(seed);
         let mut cluster = TestCluster::with_snapshots(if seed % 2 == 0 { 10_000 } else { 8 });
         cluster.start(1);
         let mut committed: Vec<String> = Vec::new();
         for round in 0..12_u128 {
-            let victim = 101 + dice.below(3);
+            let victim = 101 + rng.below(3);
             let sound = cluster.all_logs_intact();
-            match dice.below(4) {
+            match rng.below(4) {
                 0 => {
-                    let other = 101 + dice.below(3);
+                    let other = 101 + rng.below(3);
                     cluster.cut_links.insert((NodeId(victim), NodeId(other)));
                 }
                 1 => cluster.cut_links.clear(),
                 fault if cluster.cores.contains_key(&NodeId(victim)) => {
                     let before = cluster.cores[&NodeId(victim)].log_integrity();
                     cluster.kill(victim);
-                    cluster.run(MS(dice.below(1_500)));
+                    cluster.run(MS(rng.below(1_500)));
                     let integrity = match (fault, sound) {
                         (2, true) => {
                             cluster.wipe(victim);
                             LogIntegrity::Empty
                         }
                         (3, true) => {
-                            let entries = usize::try_from(dice.below(6)).expect("small");
+                            let entries = usize::try_from(rng.below(6)).expect("small");
                             cluster.disks.get_mut(&NodeId(victim)).expect("there").truncate(entries);
                             LogIntegrity::Suspect
                         }
@@ -285,7 +285,7 @@ fn random_faults_lose_no_committed_entry() {
                 }
                 _ => {}
             }
-            for _ in 0..dice.below(150) {
+            for _ in 0..rng.below(150) {
                 cluster.step();
                 cluster.restart_requested();
             }

@@ -15,15 +15,19 @@ fn leading(cluster: &TestCluster) -> Explanation {
 fn a_serving_partition_names_its_leader_and_its_tenure() {
     let mut cluster = TestCluster::serving(1);
     cluster.run(Duration::from_secs(5));
-    let said = leading(&cluster);
+    let explanation = leading(&cluster);
     let led = format!("n{}", led_by(&cluster, group()).get());
-    assert_eq!((said.state, said.leader.as_deref()), (Diagnosis::Serving, Some(led.as_str())), "{said:?}");
-    assert!(said.since.is_some_and(|span| span >= Duration::from_secs(5)), "{said:?}");
-    assert!(said.remarks.is_empty(), "{said:?}");
+    assert_eq!(
+        (explanation.state, explanation.leader.as_deref()),
+        (Diagnosis::Serving, Some(led.as_str())),
+        "{explanation:?}"
+    );
+    assert!(explanation.since.is_some_and(|span| span >= Duration::from_secs(5)), "{explanation:?}");
+    assert!(explanation.remarks.is_empty(), "{explanation:?}");
     // A follower gives the same explanation, with a remark that it is not the leader.
     let other = cluster.cores.keys().copied().find(|id| Some(*id) != cluster.leader()).expect("three");
     let heard = cluster.cores[&other].explain(group(), cluster.now).expect("known");
-    assert_eq!((heard.state, heard.leader), (Diagnosis::Serving, said.leader));
+    assert_eq!((heard.state, heard.leader), (Diagnosis::Serving, explanation.leader));
     let remarks = crate::why::observer_remarks(&cluster.cores[&other].observers(cluster.now));
     assert!(matches!(remarks.as_slice(), [remark] if remark.text.contains("does not lead")), "{remarks:?}");
 }
@@ -37,8 +41,8 @@ fn a_silent_leader_is_explained_from_the_suspicion_to_the_successor() {
     let mut seen: BTreeMap<Diagnosis, Explanation> = BTreeMap::new();
     for _ in 0..300 {
         cluster.step();
-        let said = leading(&cluster);
-        seen.entry(said.state).or_insert(said);
+        let explanation = leading(&cluster);
+        seen.entry(explanation.state).or_insert(explanation);
     }
     let electing = &seen[&Diagnosis::Electing];
     assert_eq!(electing.cause, Some(crate::arbiter::Cause::Silence));
@@ -48,9 +52,9 @@ fn a_silent_leader_is_explained_from_the_suspicion_to_the_successor() {
     cluster.nodes.values_mut().for_each(|node| node.campaigns = true);
     cluster.run_until("a successor", |w| w.all_led() && led_by(w, group()) != old);
     cluster.run(MS(600));
-    let said = leading(&cluster);
-    assert_eq!(said.state, Diagnosis::ServingDegraded, "{said:?}");
-    assert!(said.remarks[0].text.starts_with(&format!("n{} is silent", old.get())), "{:?}", said.remarks);
+    let explanation = leading(&cluster);
+    assert_eq!(explanation.state, Diagnosis::ServingDegraded, "{explanation:?}");
+    assert!(explanation.remarks[0].text.starts_with(&format!("n{} is silent", old.get())), "{:?}", explanation.remarks);
 }
 
 #[test]
@@ -61,11 +65,11 @@ fn dead_processes_are_explained_with_their_exit_status() {
     cluster.disconnect(second, true);
     cluster.exit_notice(second, SECRET);
     cluster.run(MS(100));
-    let said = leading(&cluster);
-    assert_eq!(said.state, Diagnosis::NoMajority, "{said:?}");
+    let explanation = leading(&cluster);
+    assert_eq!(explanation.state, Diagnosis::NoMajority, "{explanation:?}");
     for node in [old, second] {
         let text = format!("n{} is down: its process is dead (exit notice, status -9)", node.get());
-        assert!(said.remarks.iter().any(|remark| remark.text == text), "{text}: {:?}", said.remarks);
+        assert!(explanation.remarks.iter().any(|remark| remark.text == text), "{text}: {:?}", explanation.remarks);
     }
 }
 
@@ -81,10 +85,10 @@ fn a_suspect_log_and_a_missing_replica_eventually_need_an_operator() {
     cluster.run(MS(700));
     assert_eq!(leading(&cluster).state, Diagnosis::SuspectLogs, "{:?}", leading(&cluster));
     cluster.run(Duration::from_secs(16));
-    let said = leading(&cluster);
-    assert_eq!(said.state, Diagnosis::NeedsOperator, "{said:?}");
+    let explanation = leading(&cluster);
+    assert_eq!(explanation.state, Diagnosis::NeedsOperator, "{explanation:?}");
     let log = format!("the log on n{}", other.get());
-    assert!(said.remarks.iter().any(|remark| remark.text.starts_with(&log)), "{:?}", said.remarks);
+    assert!(explanation.remarks.iter().any(|remark| remark.text.starts_with(&log)), "{:?}", explanation.remarks);
 }
 
 #[test]
@@ -95,17 +99,17 @@ fn an_isolated_observer_reports_its_isolation_and_what_it_still_hears() {
         cluster.cut_links.insert((all[a], all[b]));
     }
     cluster.run(Duration::from_secs(4));
-    let said = cluster.cores[&all[0]].explain(group(), cluster.now).expect("known");
-    assert_eq!(said.state, Diagnosis::ServingWithoutObservers, "{said:?}");
-    assert!(said.leader.is_some());
+    let explanation = cluster.cores[&all[0]].explain(group(), cluster.now).expect("known");
+    assert_eq!(explanation.state, Diagnosis::ServingWithoutObservers, "{explanation:?}");
+    assert!(explanation.leader.is_some());
     let old = led_by(&cluster, group());
     cluster.disconnect(old, false);
     cluster.run(Duration::from_secs(4));
-    let said = cluster.cores[&all[0]].explain(group(), cluster.now).expect("known");
-    assert_eq!(said.state, Diagnosis::ObserversWithoutMajority, "{said:?}");
-    assert!(said.what.contains("cannot reach observer 102 and observer 103"), "{}", said.what);
+    let explanation = cluster.cores[&all[0]].explain(group(), cluster.now).expect("known");
+    assert_eq!(explanation.state, Diagnosis::ObserversWithoutMajority, "{explanation:?}");
+    assert!(explanation.what.contains("cannot reach observer 102 and observer 103"), "{}", explanation.what);
     let silent = format!("n{} is silent", old.get());
-    assert!(said.remarks.iter().any(|remark| remark.text.contains(&silent)), "{:?}", said.remarks);
+    assert!(explanation.remarks.iter().any(|remark| remark.text.contains(&silent)), "{:?}", explanation.remarks);
 }
 
 #[test]
@@ -116,7 +120,11 @@ fn a_draining_node_gets_a_remark() {
     let ticket = cluster.send_admin(&request);
     cluster.run_until("the drain", |w| w.admin.contains_key(&ticket) && w.all_led() && led_by(w, group()) != old);
     cluster.run(MS(600));
-    let said = leading(&cluster);
-    assert_eq!(said.state, Diagnosis::Serving, "{said:?}");
-    assert!(said.remarks.iter().any(|remark| remark.text.contains("is being drained")), "{:?}", said.remarks);
+    let explanation = leading(&cluster);
+    assert_eq!(explanation.state, Diagnosis::Serving, "{explanation:?}");
+    assert!(
+        explanation.remarks.iter().any(|remark| remark.text.contains("is being drained")),
+        "{:?}",
+        explanation.remarks
+    );
 }

@@ -232,8 +232,8 @@ fn existing_keys_age_from_the_acceptance_of_a_clock_jump() {
     let month = T0 + 30 * 24 * HOUR;
     let trim = EntryBuilder::trim(Offset::ZERO, time(month, false, true));
     state_machine.apply(state_machine.applied().0.next(), Term(3), &EntryView::parse(trim).unwrap()).unwrap();
-    let under_way = Record { key_created_at: LogTime(T0 + 2), ..keyed("c", "x") };
-    let third = apply_at(&mut state_machine, LogTime(month + 24 * HOUR), &[batch((2, 0, 1), &[under_way])]);
+    let in_flight = Record { key_created_at: LogTime(T0 + 2), ..keyed("c", "x") };
+    let third = apply_at(&mut state_machine, LogTime(month + 24 * HOUR), &[batch((2, 0, 1), &[in_flight])]);
     assert!(["a", "b", "c"].iter().all(|key| has_key(&state_machine, key)));
     assert_eq!(state_machine.producer_count(), 2);
     let runs = [first, second, third].map(|applied| applied.entry.keys);
@@ -257,8 +257,8 @@ fn accepting_a_jump_refuses_no_key_if_none_was_evicted() {
     apply_at(&mut state_machine, time(T0 + 1, true, false), &[batch((1, 0, 0), &[keyed("a", "x")])]);
     let trim = EntryBuilder::trim(Offset::ZERO, time(T0 + 9, false, true));
     state_machine.apply(state_machine.applied().0.next(), Term(3), &EntryView::parse(trim).unwrap()).unwrap();
-    let under_way = Record { key_created_at: LogTime(T0 + 5), ..keyed("b", "x") };
-    let receipt = publish(&mut state_machine, (1, 0, 1), &[under_way]).unwrap();
+    let in_flight = Record { key_created_at: LogTime(T0 + 5), ..keyed("b", "x") };
+    let receipt = publish(&mut state_machine, (1, 0, 1), &[in_flight]).unwrap();
     assert!(receipt.exceptions.is_empty());
 }
 
@@ -274,14 +274,14 @@ fn keys_evicted_for_capacity_after_a_jump_keep_their_age() {
     let month = T0 + 30 * 24 * HOUR;
     let trim = EntryBuilder::trim(Offset::ZERO, time(month, false, true));
     state_machine.apply(state_machine.applied().0.next(), Term(3), &EntryView::parse(trim).unwrap()).unwrap();
-    let under_way = |key| Record { key_created_at: LogTime(T0 + 5), ..keyed(key, "x") };
-    assert!(publish(&mut state_machine, (1, 0, 3), &[under_way("c")]).unwrap().exceptions.is_empty());
+    let in_flight = |key| Record { key_created_at: LogTime(T0 + 5), ..keyed(key, "x") };
+    assert!(publish(&mut state_machine, (1, 0, 3), &[in_flight("c")]).unwrap().exceptions.is_empty());
     assert!(!has_key(&state_machine, "a"));
-    assert!(publish(&mut state_machine, (1, 0, 4), &[under_way("d")]).unwrap().exceptions.is_empty());
+    assert!(publish(&mut state_machine, (1, 0, 4), &[in_flight("d")]).unwrap().exceptions.is_empty());
     // This evicted key was applied while expiry was paused.
     assert!(!has_key(&state_machine, "b"));
     assert_eq!(
-        exceptions(&publish(&mut state_machine, (1, 0, 5), &[under_way("e")]).unwrap()),
+        exceptions(&publish(&mut state_machine, (1, 0, 5), &[in_flight("e")]).unwrap()),
         [(0, Err(Reason::KeyTooOld))]
     );
 }

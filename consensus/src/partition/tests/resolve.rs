@@ -98,7 +98,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 
 /// Applies a history, starting at sequence `next`. Returns the resolved outcomes and the key runs, in order.
 fn play(state_machine: &mut Partition, steps: &[Step], next: &mut u64, now: &mut i64) -> (Vec<KeyStatus>, Vec<Bytes>) {
-    let (mut told, mut runs) = (Vec::new(), Vec::new());
+    let (mut outcomes, mut runs) = (Vec::new(), Vec::new());
     for step in steps {
         *now += 1;
         let applied = match step {
@@ -113,10 +113,10 @@ fn play(state_machine: &mut Partition, steps: &[Step], next: &mut u64, now: &mut
             }
             Step::Resolve(key) => resolve_at(state_machine, *now, &[key_query(&format!("k{key}"), *now - 1)]),
         };
-        told.extend(&applied.key_outcomes);
+        outcomes.extend(&applied.key_outcomes);
         runs.push(applied.entry.keys);
     }
-    (told, runs)
+    (outcomes, runs)
 }
 
 proptest! {

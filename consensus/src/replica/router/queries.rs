@@ -311,7 +311,7 @@ impl<P: Policy> Replica<P> {
             last_index,
             committed: self.committed(),
             applied: self.applied_index(),
-            has_quorum_contact: self.peers.hears_quorum(&self.raft, now),
+            hears_quorum: self.peers.hears_quorum(&self.raft, now),
             fence_lost: self.leadership.is_fenced(&self.raft, now),
             leader_silent: self.is_leader_silent(now),
             suspect_log: self.is_suspect(),

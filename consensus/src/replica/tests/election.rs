@@ -108,10 +108,11 @@ fn a_voter_with_a_longer_log_reports_the_losing_candidate() {
     cluster.permit(2, 2, &[dead], true);
     assert_eq!(cluster.leader(), None);
     assert_eq!(cluster.replica(3).report(cluster.now).refused_epoch, PermitEpoch(2));
-    let told = |effects: &[ReplicaEffect]| effects.iter().filter(|e| matches!(e, ReplicaEffect::ReportNow)).count();
-    assert!(told(&cluster.take_effects(3)) > 0);
+    let announced =
+        |effects: &[ReplicaEffect]| effects.iter().filter(|e| matches!(e, ReplicaEffect::ReportNow)).count();
+    assert!(announced(&cluster.take_effects(3)) > 0);
     cluster.run(200);
-    assert_eq!(told(&cluster.take_effects(3)), 0, "reported once, however often the candidate asks");
+    assert_eq!(announced(&cluster.take_effects(3)), 0, "reported once, however often the candidate asks");
     cluster.permit(3, 3, &[dead], true);
     cluster.run_until("the longer log leads", 100, |c| c.leader() == Some(3));
 }
@@ -139,12 +140,12 @@ fn a_leader_vetoes_with_contact_and_steps_down_to_vote_without() {
     let effects = cluster.take_effects(1);
     let at = |f: &dyn Fn(&ReplicaEffect) -> bool| effects.iter().position(f).expect("it is there");
     let stopped = at(&|e| matches!(e, ReplicaEffect::ServeUntil(until) if until.0 == 0));
-    let told = at(&|e| matches!(e, ReplicaEffect::Released { for_fence: true, .. }));
+    let announced = at(&|e| matches!(e, ReplicaEffect::Released { for_fence: true, .. }));
     let voted = at(&|e| {
         matches!(e, ReplicaEffect::Send { envelope, .. }
             if envelope.message.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !envelope.message.reject)
     });
-    assert!(stopped < told && told < voted);
+    assert!(stopped < announced && announced < voted);
 }
 
 pub(super) fn vote_request<P: Policy>(

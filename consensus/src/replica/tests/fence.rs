@@ -208,10 +208,10 @@ fn leader_silence_and_a_broken_connection_are_reported_at_once() {
     cluster.run(500);
     cluster.take_effects(2);
     cluster.with_replica(2, |r, now, out| r.on_peer_disconnected(now, ReplicaId(1), out));
-    let told = |effects: &[ReplicaEffect]| effects.iter().filter(|e| matches!(e, ReplicaEffect::ReportNow)).count();
-    assert_eq!(told(&cluster.take_effects(2)), 1);
+    let reports = |effects: &[ReplicaEffect]| effects.iter().filter(|e| matches!(e, ReplicaEffect::ReportNow)).count();
+    assert_eq!(reports(&cluster.take_effects(2)), 1);
     cluster.crash(1);
     cluster.run_until("silence", 1500, |c| c.replica(2).report(c.now).leader_silent);
-    assert_eq!(told(&cluster.take_effects(2)), 1);
-    assert!(!cluster.replica(2).report(cluster.now).has_quorum_contact);
+    assert_eq!(reports(&cluster.take_effects(2)), 1);
+    assert!(!cluster.replica(2).report(cluster.now).hears_quorum);
 }

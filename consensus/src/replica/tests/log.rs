@@ -293,8 +293,8 @@ fn a_heartbeat_beyond_the_log_quarantines_instead_of_crashing() {
     cluster.start(2).unwrap();
     cluster.run(1000);
     assert_eq!(cluster.replica(2).role(), Role::Quarantined);
-    let told = cluster.take_effects(2).iter().filter(|e| matches!(e, ReplicaEffect::Quarantine(_))).count();
-    assert_eq!(told, 1);
+    let quarantines = cluster.take_effects(2).iter().filter(|e| matches!(e, ReplicaEffect::Quarantine(_))).count();
+    assert_eq!(quarantines, 1);
     cluster.run(500);
     assert!(cluster.take_effects(2).is_empty(), "a quarantined replica does nothing");
     assert_eq!(cluster.serving(), [1]);

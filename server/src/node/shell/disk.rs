@@ -14,7 +14,7 @@ use crate::node::recovery::WalVerdict;
 
 /// Connects the core to the thread that measures the disks, and maintains the WAL's suspect marker.
 pub struct DiskMonitor {
-    gauge: DiskSpaceSampler,
+    sampler: DiskSpaceSampler,
     /// The disk space level as a number, shared with the storage threads.
     space_level: Arc<AtomicU32>,
     suspect_marker: PathBuf,
@@ -28,17 +28,17 @@ impl DiskMonitor {
     /// `verdict` is what recovery found at startup.
     pub fn new(gauge: DiskSpaceSampler, space_level: Arc<AtomicU32>, verdict: WalVerdict) -> Self {
         let WalVerdict { suspect, marker, orphaned_files, .. } = verdict;
-        Self { gauge, space_level, suspect_marker: marker, wal_suspect: suspect, orphaned_files }
+        Self { sampler: gauge, space_level, suspect_marker: marker, wal_suspect: suspect, orphaned_files }
     }
 
     /// Measures the free space now, because a write has failed for lack of it.
     pub fn measure(&self) {
-        self.gauge.measure();
+        self.sampler.measure();
     }
 
     /// Releases or restores the ballast file.
-    pub fn order_ballast(&self, order: BallastAction) {
-        self.gauge.update_ballast(order);
+    pub fn update_ballast(&self, order: BallastAction) {
+        self.sampler.update_ballast(order);
     }
 
     /// Publishes the level that the core has derived from the measurements.

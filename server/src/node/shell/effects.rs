@@ -88,7 +88,7 @@ impl Shell {
                 replicas.key_index().find(replicas.storage_id(group), lookup, locations);
             }
             NodeEffect::DiskSpaceChanged(level) => self.disk.set_space_level(level),
-            NodeEffect::Ballast(order) => self.disk.order_ballast(order),
+            NodeEffect::Ballast(order) => self.disk.update_ballast(order),
 
             // The process.
             NodeEffect::Reopen { group, replica } => {
@@ -160,8 +160,8 @@ impl Shell {
             Note::OverloadChanged(OverloadLevel::None) => {
                 tracing::info!(%group, "the log has caught up: no longer shedding load")
             }
-            Note::OverloadChanged(strain) => {
-                tracing::warn!(%group, refused = strain.shed_priorities(), "the log is behind: degraded mode");
+            Note::OverloadChanged(level) => {
+                tracing::warn!(%group, refused = level.shed_priorities(), "the log is behind: degraded mode");
             }
             Note::Implausible { from, field } => {
                 tracing::warn!(%group, %from, field, "refused an implausible message from a peer");

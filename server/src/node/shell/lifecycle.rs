@@ -139,7 +139,7 @@ mod tests {
     const START: BootTime = BootTime(1_000_000_000);
     const DRAIN: Duration = Duration::from_secs(20);
     const CLOSE: Duration = Duration::from_secs(5);
-    const UNDER_WAY: DrainProgress = DrainProgress { leaders: 2, no_target: false, observer: true };
+    const IN_PROGRESS: DrainProgress = DrainProgress { leaders: 2, no_target: false, observer: true };
 
     fn draining() -> Lifecycle {
         let mut lifecycle = Lifecycle::new(DRAIN, CLOSE);
@@ -150,11 +150,11 @@ mod tests {
 
     #[test]
     fn a_drain_ends_when_it_is_complete_stuck_or_out_of_time() {
-        assert!(!draining().close_if_drained(START + DRAIN / 2, || UNDER_WAY));
-        assert!(draining().close_if_drained(START + DRAIN, || UNDER_WAY));
-        assert!(draining().close_if_drained(START, || DrainProgress { leaders: 0, ..UNDER_WAY }));
-        assert!(draining().close_if_drained(START, || DrainProgress { no_target: true, ..UNDER_WAY }));
-        assert!(draining().close_if_drained(START, || DrainProgress { observer: false, ..UNDER_WAY }));
+        assert!(!draining().close_if_drained(START + DRAIN / 2, || IN_PROGRESS));
+        assert!(draining().close_if_drained(START + DRAIN, || IN_PROGRESS));
+        assert!(draining().close_if_drained(START, || DrainProgress { leaders: 0, ..IN_PROGRESS }));
+        assert!(draining().close_if_drained(START, || DrainProgress { no_target: true, ..IN_PROGRESS }));
+        assert!(draining().close_if_drained(START, || DrainProgress { observer: false, ..IN_PROGRESS }));
     }
 
     #[test]
@@ -163,7 +163,7 @@ mod tests {
         let closing = lifecycle.closing();
         lifecycle.notify_clients();
         assert!(!*closing.borrow() && !lifecycle.should_exit(START + DRAIN, || true), "a draining node still serves");
-        lifecycle.close_if_drained(START, || DrainProgress { leaders: 0, ..UNDER_WAY });
+        lifecycle.close_if_drained(START, || DrainProgress { leaders: 0, ..IN_PROGRESS });
         lifecycle.notify_clients();
         assert!(*closing.borrow());
         for (elapsed, idle, exits) in [

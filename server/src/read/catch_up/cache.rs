@@ -179,13 +179,13 @@ mod tests {
     }
 
     /// A plain LRU cache of the same size, for comparison.
-    struct Plain {
+    struct PlainLru {
         blocks: HashMap<(u64, u64), u64>,
         uses: BTreeMap<u64, (u64, u64)>,
         clock: u64,
     }
 
-    impl Plain {
+    impl PlainLru {
         fn read(&mut self, key: (u64, u64)) -> bool {
             self.clock += 1;
             let before = self.blocks.insert(key, self.clock);
@@ -203,7 +203,7 @@ mod tests {
     fn slow_readers_keep_their_blocks_where_plain_lru_evicts_them() {
         assert!(READERS * BLOCK <= ServerConfig::default().catch_up_cache_bytes, "they fit in the default cache");
         let (mut cache, mut at) = (BlockCache::new(READERS * BLOCK), HashMap::new());
-        let mut plain = Plain { blocks: HashMap::new(), uses: BTreeMap::new(), clock: 0 };
+        let mut plain = PlainLru { blocks: HashMap::new(), uses: BTreeMap::new(), clock: 0 };
         // Per reader: reads, hits in the block cache, hits in the LRU cache.
         let mut counts = vec![[0_u64; 3]; usize::try_from(READERS).unwrap()];
         let (mut loads, mut blocks) = (0, 0);

@@ -46,8 +46,8 @@ pub struct ReadLimit {
 
 impl From<usize> for ReadLimit {
     /// A limit for which all memory is reserved.
-    fn from(asked: usize) -> Self {
-        Self { requested: asked, reserved: asked }
+    fn from(bytes: usize) -> Self {
+        Self { requested: bytes, reserved: bytes }
     }
 }
 

@@ -56,8 +56,8 @@ fn disk(records: u64, segment_bytes: u64) -> Disk {
 }
 
 fn catch_up(disk: &Disk, cache_bytes: u64) -> CatchUpReader {
-    let bounds = CatchUpSettings { threads: 2, cache_bytes, bytes_per_second: u64::MAX };
-    CatchUpReader::start(disk.storage.clone(), Arc::new(SystemClock), &bounds).unwrap()
+    let settings = CatchUpSettings { threads: 2, cache_bytes, bytes_per_second: u64::MAX };
+    CatchUpReader::start(disk.storage.clone(), Arc::new(SystemClock), &settings).unwrap()
 }
 
 /// Reads to the end of the log, checks every byte, and returns the end offset.
@@ -339,8 +339,8 @@ fn readers_that_overtake_each_other_evict_nothing() {
 #[tokio::test]
 async fn a_dropped_or_truncated_response_removes_its_reader() {
     let disk = disk(20, 64 << 20);
-    let bounds = CatchUpSettings { threads: 1, cache_bytes: 64 << 20, bytes_per_second: u64::MAX };
-    let reads = CatchUpReader::start(disk.storage.clone(), Arc::new(SystemClock), &bounds).unwrap();
+    let settings = CatchUpSettings { threads: 1, cache_bytes: 64 << 20, bytes_per_second: u64::MAX };
+    let reads = CatchUpReader::start(disk.storage.clone(), Arc::new(SystemClock), &settings).unwrap();
     for (goes_on, readers) in [(None, 0), (Some(Offset(0)), 0), (Some(Offset(1)), 1)] {
         let found = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
         let unsent = reads.unsent(GROUP, &found);
@@ -357,9 +357,9 @@ async fn a_dropped_or_truncated_response_removes_its_reader() {
 #[tokio::test]
 async fn a_response_waits_for_the_rate_limit() {
     let disk = disk(20, 64 << 20);
-    let bounds = CatchUpSettings { threads: 1, cache_bytes: 64 << 20, bytes_per_second: u64::MAX };
+    let settings = CatchUpSettings { threads: 1, cache_bytes: 64 << 20, bytes_per_second: u64::MAX };
     let clock = Arc::new(ManualClock::new(BootTime(1_000_000_000), LogTime(0)));
-    let reads = CatchUpReader::start(disk.storage.clone(), Arc::clone(&clock) as Arc<dyn Clock>, &bounds).unwrap();
+    let reads = CatchUpReader::start(disk.storage.clone(), Arc::clone(&clock) as Arc<dyn Clock>, &settings).unwrap();
     reads.set_rate(clock.now(), BATCH as u64);
     let first = reads.read(GROUP, Offset(0), BATCH.into()).await.unwrap().unwrap();
     assert_eq!(reads.bytes_returned(), BATCH as u64);

@@ -20,13 +20,13 @@ use crate::storage::segment::writer::Segment;
 
 /// The fingerprint of each closed segment, by part name.
 pub(crate) fn fingerprints(checkpoint: &Checkpoint) -> BTreeMap<String, Bytes> {
-    let proof = |pair: &[crate::storage::checkpoint::StoredSegment]| {
+    let fingerprint = |pair: &[crate::storage::checkpoint::StoredSegment]| {
         let [own, next] = pair else { return None };
         let digest = next.start_digest()?.to_bytes();
-        let proof = [&own.length.to_le_bytes()[..], &next.id.to_le_bytes(), &digest].concat();
-        Some((part(own.id), Bytes::from(proof)))
+        let fingerprint = [&own.length.to_le_bytes()[..], &next.id.to_le_bytes(), &digest].concat();
+        Some((part(own.id), Bytes::from(fingerprint)))
     };
-    checkpoint.segments.windows(2).filter_map(proof).collect()
+    checkpoint.segments.windows(2).filter_map(fingerprint).collect()
 }
 
 /// The part name of the segment with this base offset.
@@ -48,12 +48,12 @@ impl ReusableSegments {
     }
 
     pub fn fingerprints(&self) -> impl Iterator<Item = (String, Bytes)> + '_ {
-        self.fingerprints.iter().map(|(part, proof)| (part.clone(), proof.clone()))
+        self.fingerprints.iter().map(|(part, fingerprint)| (part.clone(), fingerprint.clone()))
     }
 
     /// Whether the replica has the segment with this base offset and fingerprint.
-    pub fn has(&self, base: u64, proof: Option<&Bytes>) -> bool {
-        proof.is_some() && self.fingerprints.get(&part(base)) == proof
+    pub fn has(&self, base: u64, fingerprint: Option<&Bytes>) -> bool {
+        fingerprint.is_some() && self.fingerprints.get(&part(base)) == fingerprint
     }
 
     /// Checks a segment's length and header, and returns its path. A new generation that cannot be opened would stop

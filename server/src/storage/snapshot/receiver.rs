@@ -35,12 +35,12 @@ use crate::storage::storage_ids::StorageIds;
 /// A file cannot be opened.
 pub fn snapshot_parts(checkpoint: &Checkpoint, files: &[SnapshotFile]) -> Result<Vec<SnapshotPart>, StorageError> {
     let manifest = Checkpoint { state: Bytes::new(), ..checkpoint.clone() };
-    let mut proofs = incremental::fingerprints(checkpoint);
+    let mut fingerprints = incremental::fingerprints(checkpoint);
     let mut parts = vec![SnapshotPart::new(MANIFEST_PART, PartSource::Bytes(manifest.to_bytes()))];
     for part in files {
         let file = file::open_shared(&part.path).map_err(StorageError::io("cannot open", &part.path))?;
         let source = PartSource::File { file, len: part.length };
-        let proof = proofs.remove(&part.part).unwrap_or_default();
+        let proof = fingerprints.remove(&part.part).unwrap_or_default();
         parts.push(SnapshotPart { name: part.part.clone(), source, fingerprint: proof });
     }
     Ok(parts)

@@ -161,8 +161,8 @@ impl Staging {
     /// Bytes still to be received, not counting reusable segments. `None` until the manifest has arrived.
     pub fn missing(&self, local: &ReusableSegments) -> Option<u64> {
         let checkpoint = Checkpoint::from_bytes(Bytes::from(self.manifest.clone()), &self.dir).ok()?;
-        let proofs = incremental::fingerprints(&checkpoint);
-        let comes = |file: &&StoredSegment| !local.has(file.id, proofs.get(&incremental::part(file.id)));
+        let fingerprints = incremental::fingerprints(&checkpoint);
+        let comes = |file: &&StoredSegment| !local.has(file.id, fingerprints.get(&incremental::part(file.id)));
         let segments = checkpoint.segments.iter().filter(comes).map(|file| (incremental::part(file.id), file.length));
         let runs = checkpoint.runs.iter().map(|file| (keys_part(file.id), file.length));
         Some(segments.chain(runs).map(|(part, length)| length.saturating_sub(self.received(&part))).sum())
@@ -270,7 +270,7 @@ impl Staging {
         if checkpoint.index != index {
             return Err(wrong(format!("the manifest has index {}, but the message has {index}", checkpoint.index)));
         }
-        let proofs = incremental::fingerprints(&checkpoint);
+        let fingerprints = incremental::fingerprints(&checkpoint);
         let segments = checkpoint.segments.iter().map(|f| (incremental::part(f.id), f.length, Some(f.id)));
         let runs = checkpoint.runs.iter().map(|f| (keys_part(f.id), f.length, None));
         let (mut shared, mut pieces) = (Vec::new(), Vec::new());
@@ -279,7 +279,7 @@ impl Staging {
             if received == length {
                 continue;
             }
-            let Some(base) = base.filter(|base| local.has(*base, proofs.get(&part))) else {
+            let Some(base) = base.filter(|base| local.has(*base, fingerprints.get(&part))) else {
                 return Err(wrong(format!("{part} has {received} bytes of {length}")));
             };
             shared.push(local.file(base, length)?);

@@ -89,12 +89,12 @@ fn a_damaged_or_truncated_block_is_refused() {
     files.append(&ten()).unwrap();
     let view = files.segment(Offset(0)).unwrap().unwrap();
     let path = newest(dir.path(), "segment");
-    let sound = std::fs::read(&path).unwrap();
+    let intact = std::fs::read(&path).unwrap();
     let read = || view.read(view.block(0).unwrap(), &BufferPool::default());
     assert!(read().is_ok());
-    let last = sound.len() - 1;
-    let flipped = [&sound[..last], &[sound[last] ^ 1]].concat();
-    for damaged in [&flipped[..], &sound[..last]] {
+    let last = intact.len() - 1;
+    let flipped = [&intact[..last], &[intact[last] ^ 1]].concat();
+    for damaged in [&flipped[..], &intact[..last]] {
         std::fs::write(&path, damaged).unwrap();
         assert!(matches!(read(), Err(StorageError::Corrupt { .. })));
     }

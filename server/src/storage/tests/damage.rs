@@ -23,18 +23,18 @@ fn a_flipped_bit_anywhere_fails_verification() {
     let (_, durable) = files.snapshot().unwrap();
     assert!(durable.len() > 3, "segments and key runs");
     for file in durable {
-        let sound = std::fs::read(&file.path).unwrap();
+        let intact = std::fs::read(&file.path).unwrap();
         let mut read = 0;
         checksums::verify(&file.path, file.length, &mut |bytes| read += bytes).unwrap();
         assert!(read + HEADER_LEN as u64 >= file.length, "{read} of {}", file.length);
         for at in 0..usize::try_from(file.length).unwrap() {
-            let mut damaged = sound.clone();
+            let mut damaged = intact.clone();
             damaged[at] ^= 1 << (at % 8);
             std::fs::write(&file.path, &damaged).unwrap();
             let found = checksums::verify(&file.path, file.length, &mut |_| {});
             assert!(matches!(found, Err(StorageError::Corrupt { .. })), "byte {at} of {}: {found:?}", file.part);
         }
-        std::fs::write(&file.path, &sound[..sound.len() - 1]).unwrap();
+        std::fs::write(&file.path, &intact[..intact.len() - 1]).unwrap();
         assert!(checksums::verify(&file.path, file.length, &mut |_| {}).is_err(), "truncated");
         std::fs::remove_file(&file.path).unwrap();
         checksums::verify(&file.path, file.length, &mut |_| {}).expect("replaced meanwhile");
@@ -54,12 +54,12 @@ fn a_requested_scrub_does_not_wait_for_the_next_pass() {
 fn damage_is_found(every: Duration, asked: bool) {
     let dir = tempfile::tempdir().unwrap();
     let settings = StorageSettings { partitions: dir.path().join("partitions"), segment_bytes: 600 };
-    let (tell, told) = mpsc::channel();
-    let (storage, thread) = Storage::open(settings.clone()).unwrap().start(move |n| tell.send(n).unwrap()).unwrap();
+    let (notify, received) = mpsc::channel();
+    let (storage, thread) = Storage::open(settings.clone()).unwrap().start(move |n| notify.send(n).unwrap()).unwrap();
     storage.open(GROUP);
     storage.append(GROUP, ten(), &Arc::new(AtomicU64::new(0)));
     storage.checkpoint(GROUP, LogIndex(15), Term(2), Bytes::new());
-    let StorageNotice::Checkpointed { checkpoint, .. } = told.recv().unwrap() else { panic!("a checkpoint") };
+    let StorageNotice::Checkpointed { checkpoint, .. } = received.recv().unwrap() else { panic!("a checkpoint") };
     let path = newest(&settings.partitions, "segment");
     let mut bytes = std::fs::read(&path).unwrap();
     let last = bytes.len() - 1;
@@ -72,7 +72,7 @@ fn damage_is_found(every: Duration, asked: bool) {
     if asked {
         scrubber.request(GROUP);
     }
-    let StorageNotice::Damaged { group, reason } = told.recv().unwrap() else { panic!("damage") };
+    let StorageNotice::Damaged { group, reason } = received.recv().unwrap() else { panic!("damage") };
     assert!(group == GROUP && reason.contains("fails its checksum"), "{reason}");
     let read = storage.segment(GROUP, Offset(0));
     assert!(matches!(read, Err(StorageError::Corrupt { .. })), "intact blocks are refused too: {read:?}");
@@ -80,7 +80,7 @@ fn damage_is_found(every: Duration, asked: bool) {
     storage.report_damage(GROUP, "again".to_owned());
     storage.stop();
     thread.join().unwrap();
-    assert!(told.try_recv().is_err(), "one report, and no snapshot");
+    assert!(received.try_recv().is_err(), "one report, and no snapshot");
 
     let again = Storage::open(settings).unwrap().recover(GROUP, Some(checkpoint.to_bytes()));
     assert!(again.is_err_and(|error| error.to_string().contains("fails its checksum")), "the damage is remembered");

@@ -70,8 +70,8 @@ trait ReadBlocks {
         let (mut found, mut at) = (Found::default(), offset);
         while let Some(view) = self.segment_at(at)? {
             let block = view.read(view.block(view.block_of(at)).expect("it is there"), &BufferPool::default())?;
-            let room = max.saturating_sub(found.bytes.len());
-            let Some((bytes, next)) = block.batches(at, room, found.next.is_none()) else { break };
+            let remaining = max.saturating_sub(found.bytes.len());
+            let Some((bytes, next)) = block.batches(at, remaining, found.next.is_none()) else { break };
             found.bytes.extend_from_slice(&bytes);
             found.next = Some(next);
             at = next;
@@ -322,8 +322,8 @@ fn the_newest_entry_after_the_checkpoint_is_found_in_the_files() {
 
 #[test]
 fn a_flush_that_fails_on_a_full_disk_is_not_retried() {
-    let no_room = std::io::Error::from(std::io::ErrorKind::StorageFull);
-    let StorageError::Io { source, .. } = StorageError::flush(Path::new("a.segment"))(no_room) else { panic!("io") };
+    let disk_full = std::io::Error::from(std::io::ErrorKind::StorageFull);
+    let StorageError::Io { source, .. } = StorageError::flush(Path::new("a.segment"))(disk_full) else { panic!("io") };
     assert_ne!(source.kind(), std::io::ErrorKind::StorageFull, "the thread would wait for disk space and retry");
     assert!(source.to_string().contains("space"), "the message keeps the cause: {source}");
 }

@@ -176,20 +176,20 @@ fn expired_key_runs_are_deleted_and_the_others_load_at_startup() {
 #[test]
 fn the_thread_surveys_rolls_and_removes_a_whole_partition() {
     let dir = tempfile::tempdir().unwrap();
-    let (handle, told, thread) = thread(dir.path());
+    let (handle, received, thread) = thread(dir.path());
     handle.open(GROUP);
     handle.append(GROUP, ten()[..2].to_vec(), &Arc::default());
     handle.roll(GROUP);
     handle.survey(GROUP, Offset(0));
-    let StorageNotice::Surveyed { group, usage: held } = next(&told) else { panic!("a survey") };
+    let StorageNotice::Surveyed { group, usage: held } = next(&received) else { panic!("a survey") };
     assert_eq!((group, held.closed.len(), held.active), (GROUP, 1, None));
     handle.remove(GROUP);
-    assert!(matches!(next(&told), StorageNotice::Removed { group } if group == GROUP));
+    assert!(matches!(next(&received), StorageNotice::Removed { group } if group == GROUP));
     assert!(!dir.path().join(GROUP.get().to_string()).exists());
     // Late commands for a removed group are ignored.
     handle.checkpoint_durable(GROUP, LogIndex(15));
     handle.survey(GROUP, Offset(0));
     handle.stop();
     thread.join().unwrap();
-    assert!(told.try_recv().is_err());
+    assert!(received.try_recv().is_err());
 }

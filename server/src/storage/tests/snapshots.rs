@@ -100,11 +100,12 @@ fn an_incremental_snapshot_transfers_only_the_missing_segments() {
     source.append(&ten()[8..]).unwrap();
     let checkpoint = source.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
     let (own, proofs) = (target.reusable_segments(), incremental::fingerprints(&checkpoint));
-    let alike = |part: &str| own.fingerprints().any(|(name, proof)| name == part && proofs.get(part) == Some(&proof));
+    let reusable =
+        |part: &str| own.fingerprints().any(|(name, proof)| name == part && proofs.get(part) == Some(&proof));
     let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
     staging.write("manifest", 0, &checkpoint.to_bytes()).unwrap();
     let (_, files) = source.snapshot().unwrap();
-    let missing: Vec<_> = files.iter().filter(|file| !alike(&file.part)).collect();
+    let missing: Vec<_> = files.iter().filter(|file| !reusable(&file.part)).collect();
     assert!(missing.len() < files.len(), "no segment is reusable");
     assert_eq!(staging.missing(&own), Some(missing.iter().map(|file| file.length).sum()));
     for file in missing {
@@ -136,8 +137,8 @@ fn a_snapshot_is_committed_only_after_its_group_is_opened() {
     source.append(&ten()).unwrap();
     source.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
     let settings = StorageSettings { partitions: to.path().to_owned(), segment_bytes: 600 };
-    let (tell, told) = mpsc::channel();
-    let (storage, thread) = Storage::open(settings).unwrap().start(move |n| tell.send(n).unwrap()).unwrap();
+    let (notify, received) = mpsc::channel();
+    let (storage, thread) = Storage::open(settings).unwrap().start(move |n| notify.send(n).unwrap()).unwrap();
     let receive = || {
         let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
         transfer_all(&source, &mut staging);
@@ -153,7 +154,7 @@ fn a_snapshot_is_committed_only_after_its_group_is_opened() {
     assert_eq!(staged.generation, 1, "generation 0 is the replica's initial one");
     storage.staged(GROUP, staged);
     storage.install(GROUP, LogIndex(15), Bytes::new());
-    assert!(matches!(told.recv().unwrap(), StorageNotice::Installed { .. }));
+    assert!(matches!(received.recv().unwrap(), StorageNotice::Installed { .. }));
     assert!(storage.segment(GROUP, Offset(0)).unwrap().is_some());
     storage.stop();
     thread.join().unwrap();

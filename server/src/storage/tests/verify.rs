@@ -71,9 +71,9 @@ fn a_flipped_bit_is_reported_by_offset_and_later_segments_still_verify() {
     let all = files.flush().unwrap();
     let (whole, _) = read(&all, ALL);
     let path = &segments(&files)[1];
-    let sound = std::fs::read(path).unwrap();
-    for at in (crate::storage::file::HEADER_LEN..sound.len()).step_by(7) {
-        let mut damaged = sound.clone();
+    let intact = std::fs::read(path).unwrap();
+    for at in (crate::storage::file::HEADER_LEN..intact.len()).step_by(7) {
+        let mut damaged = intact.clone();
         damaged[at] ^= 1;
         std::fs::write(path, &damaged).unwrap();
         let (digests, faults) = read(&all, ALL);

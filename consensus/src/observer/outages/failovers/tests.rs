@@ -51,7 +51,7 @@ fn phases_add_up_even_if_the_winning_permit_precedes_the_death() {
     let lease = Lease { replica: ReplicaId(1), term: Term(3), epoch: PermitEpoch(1), incarnation: Incarnation(1) };
     failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(420));
     failovers.on_routes_pushed(DirectoryVersion(8), t + MS(421));
-    let marks = FailoverTimings {
+    let timings = FailoverTimings {
         group: GroupId(2),
         term: Term(3),
         permit_epoch: PermitEpoch(1),
@@ -61,7 +61,7 @@ fn phases_add_up_even_if_the_winning_permit_precedes_the_death() {
         first_ack: MS(130),
         last_served: None,
     };
-    failovers.on_election_timings(marks);
+    failovers.on_election_timings(timings);
     let progress = failovers.progress[&GroupId(2)].clone();
     assert!(progress.routes_pushed.is_none(), "an older version does not count");
     failovers.on_routes_pushed(DirectoryVersion(9), t + MS(422));
@@ -137,7 +137,7 @@ fn timings_that_arrive_before_the_lease_are_kept() {
     let suspicion = Suspicion { cause: Cause::Handoff, old_leader: None, last_healthy: t, detected_at: t };
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(7), suspicion, &directory, t);
-    let marks = |term, epoch| FailoverTimings {
+    let timings = |term, epoch| FailoverTimings {
         group: GroupId(2),
         term: Term(term),
         permit_epoch: PermitEpoch(epoch),
@@ -147,9 +147,9 @@ fn timings_that_arrive_before_the_lease_are_kept() {
         first_ack: MS(13),
         last_served: None,
     };
-    failovers.on_election_timings(marks(3, 6));
-    failovers.on_election_timings(marks(4, 7));
-    failovers.on_election_timings(marks(3, 6));
+    failovers.on_election_timings(timings(3, 6));
+    failovers.on_election_timings(timings(4, 7));
+    failovers.on_election_timings(timings(3, 6));
     assert!(finished(&mut failovers, &directory, &view(t), t + MS(14)).is_empty(), "no lease is granted yet");
     let lease = Lease { replica: ReplicaId(1), term: Term(4), epoch: PermitEpoch(7), incarnation: Incarnation(1) };
     failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(20));

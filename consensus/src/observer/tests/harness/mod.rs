@@ -355,9 +355,7 @@ impl TestCluster {
             ObserverEffect::Restored { .. } => self.restored.push(observer),
             ObserverEffect::Fatal(why) => self.fatal.push(why),
             ObserverEffect::DiskSpaceChanged(_) | ObserverEffect::Ballast(_) | ObserverEffect::SaveSteadyTime(_) => {}
-            ObserverEffect::RejoinStatus { integrity: memory, text } => {
-                self.rejoin_reports.push((observer, memory, text))
-            }
+            ObserverEffect::RejoinStatus { integrity, text } => self.rejoin_reports.push((observer, integrity, text)),
             ObserverEffect::Restart { above_incarnation: above, suspect_reason } => {
                 self.restarts.push((observer, above, suspect_reason))
             }

@@ -47,7 +47,7 @@ impl TestCluster {
                         term: Term(1),
                         last_term: Term(1),
                         last_index: LogIndex(5),
-                        has_quorum_contact: true,
+                        hears_quorum: true,
                         learner: one.change.is_some_and(|change| change.add == one.replica),
                         ..ReplicaReport::default()
                     });
@@ -55,20 +55,20 @@ impl TestCluster {
                 node.next_heartbeat = BootTime::ZERO;
             }
             SessionDown::Directory(asked) if asked.is_empty() => {
-                let told = SessionUp::Directory(node.cached_directory.clone());
-                self.send_from_node(id, told);
+                let response = SessionUp::Directory(node.cached_directory.clone());
+                self.send_from_node(id, response);
             }
-            SessionDown::Directory(shown) => {
-                let directory = crate::directory::Directory::decode(&shown).expect("a directory");
-                let (version, born) = (directory.version(), directory.created_at());
+            SessionDown::Directory(snapshot) => {
+                let directory = crate::directory::Directory::decode(&snapshot).expect("a directory");
+                let (version, created_at) = (directory.version(), directory.created_at());
                 let same = node.hello.cached_directory_version == DirectoryVersion::ZERO
-                    || node.hello.cached_directory_created_at == born;
+                    || node.hello.cached_directory_created_at == created_at;
                 if version > node.hello.cached_directory_version && same {
                     (
                         node.hello.cached_directory_version,
                         node.hello.cached_directory_created_at,
                         node.cached_directory,
-                    ) = (version, born, shown);
+                    ) = (version, created_at, snapshot);
                 }
             }
             SessionDown::Permits(permits) if node.campaigns => {

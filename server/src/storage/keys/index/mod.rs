@@ -58,7 +58,7 @@ enum WriteJob {
 struct LookupJob {
     group: GroupId,
     lookup: KeyLookupId,
-    places: Vec<KeyLocation>,
+    locations: Vec<KeyLocation>,
 }
 
 /// Blocks in use, by group: the same ones that the state machines hold.
@@ -131,8 +131,8 @@ impl KeyIndex {
     }
 
     /// Looks up keys. The index answers with [`KeyNotice::Found`].
-    pub fn find(&self, group: GroupId, lookup: KeyLookupId, places: Vec<KeyLocation>) {
-        let _ = self.finds.send(LookupJob { group, lookup, places });
+    pub fn find(&self, group: GroupId, lookup: KeyLookupId, locations: Vec<KeyLocation>) {
+        let _ = self.finds.send(LookupJob { group, lookup, locations });
     }
 
     /// Removes the blocks of entries before `needed`, which no recoverable state uses any more.

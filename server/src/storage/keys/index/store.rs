@@ -140,9 +140,9 @@ impl Store {
     }
 
     /// Reads the key at a location. `None` if it is missing or damaged.
-    pub fn key(&self, group: GroupId, block: &KeyBlock, place: KeyLocation) -> Option<IndexedKey> {
-        let at = place.slot as usize;
-        let name = numbered(key(b'k', group, place.block), at / PAGE_KEYS);
+    pub fn key(&self, group: GroupId, block: &KeyBlock, location: KeyLocation) -> Option<IndexedKey> {
+        let at = location.slot as usize;
+        let name = numbered(key(b'k', group, location.block), at / PAGE_KEYS);
         let value = self.with(|db| db.get(name))??;
         let (keys, stored) = value.split_at_checked(value.len().checked_sub(CHECKSUM_LEN)?)?;
         if checksum(&name, block.seed(), keys) != stored {
@@ -151,7 +151,7 @@ impl Store {
         }
         let from = at % PAGE_KEYS * IndexedKey::LEN;
         IndexedKey::from_bytes(keys.get(from..from + IndexedKey::LEN)?)
-            .filter(|found| block.may_hold(place, found.item.key))
+            .filter(|found| block.may_hold(location, found.item.key))
     }
 
     /// Removes a block. This is not atomic, so the next start sweeps up what a crash leaves.

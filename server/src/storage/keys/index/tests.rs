@@ -23,13 +23,13 @@ const KEYS: u64 = 300;
 
 /// A state machine that spills all its keys to the index, with its storage.
 struct Node {
-    machine: Partition,
+    state_machine: Partition,
     storage: StorageHandle,
     thread: JoinHandle<()>,
     threads: [JoinHandle<()>; 2],
     index: KeyIndex,
     stored: Receiver<StorageNotice>,
-    told: Receiver<KeyNotice>,
+    key_notices: Receiver<KeyNotice>,
 }
 
 impl Node {
@@ -52,11 +52,11 @@ impl Node {
         let (storage, thread) = storage.start(move |notice| drop(store.send(notice))).unwrap();
         let (tell, told) = channel();
         let threads = work.start(storage.clone(), move |notice| drop(tell.send(notice))).unwrap();
-        Self { machine, storage, thread, threads, index, stored, told }
+        Self { state_machine: machine, storage, thread, threads, index, stored, key_notices: told }
     }
 
     fn notice(&self) -> KeyNotice {
-        self.told.recv_timeout(Duration::from_secs(30)).expect("the index answers")
+        self.key_notices.recv_timeout(Duration::from_secs(30)).expect("the index answers")
     }
 
     /// Applies an entry of new keys and puts them into the index.
@@ -71,19 +71,19 @@ impl Node {
         let mut entry = EntryBuilder::new();
         entry.push(BatchMeta::default(), batch.finish(anonymous));
         let entry = EntryView::parse(entry.finish(LogTime(1_000))).unwrap();
-        let old = self.machine.lookup_keys(&entry, &KeyIndexResults::new()).expect("they are new");
-        let index = self.machine.applied().0.next();
-        let applied = self.machine.apply_as::<Production>(index, Term(2), &entry, &old).unwrap();
+        let old = self.state_machine.lookup_keys(&entry, &KeyIndexResults::new()).expect("they are new");
+        let index = self.state_machine.applied().0.next();
+        let applied = self.state_machine.apply_as::<Production>(index, Term(2), &entry, &old).unwrap();
         self.storage.append(GROUP, vec![applied.entry], &Arc::default());
-        let table = self.machine.keys_to_spill(0).expect("all keys are spilled");
+        let table = self.state_machine.keys_to_spill(0).expect("all keys are spilled");
         self.index.put(GROUP, table);
         let KeyNotice::Indexed { block, .. } = self.notice() else { panic!("the table is in the index") };
-        assert!(self.machine.on_keys_indexed(block));
+        assert!(self.state_machine.on_keys_indexed(block));
     }
 
     fn checkpoint(&self) -> Checkpoint {
-        let (index, term) = self.machine.applied();
-        self.storage.checkpoint(GROUP, index, term, self.machine.state_bytes());
+        let (index, term) = self.state_machine.applied();
+        self.storage.checkpoint(GROUP, index, term, self.state_machine.state_bytes());
         let StorageNotice::Checkpointed { checkpoint, .. } = self.stored.recv().unwrap() else {
             panic!("a checkpoint")
         };
@@ -91,16 +91,16 @@ impl Node {
     }
 
     /// Asserts that a sample of the first `keys` keys has the right offsets, and that the next key is unseen.
-    fn knows(&self, keys: u64) {
+    fn assert_keys(&self, keys: u64) {
         for key in (0..keys).step_by(97).chain([keys - 1, keys]) {
             let asked = KeyToResolve { key: key_hash(key.to_string().as_bytes()), created_at: LogTime::ZERO };
-            let fate = self.machine.key_outcome(&asked, &KeyIndexResults::new()).unwrap_or_else(|places| {
+            let outcome = self.state_machine.key_outcome(&asked, &KeyIndexResults::new()).unwrap_or_else(|places| {
                 self.index.find(GROUP, KeyLookupId(key), places);
                 let KeyNotice::Found { lookup: question, found, .. } = self.notice() else { panic!("an answer") };
                 assert_eq!(question, KeyLookupId(key));
-                self.machine.key_outcome(&asked, &found).expect("one lookup is enough")
+                self.state_machine.key_outcome(&asked, &found).expect("one lookup is enough")
             });
-            match fate {
+            match outcome {
                 KeyStatus::Committed(offset, _) => assert_eq!(offset, Offset(key)),
                 other => assert_eq!((other, key), (KeyStatus::Unseen, keys)),
             }
@@ -143,7 +143,7 @@ fn lookups_survive_a_restart_and_a_damaged_or_missing_index() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Node::start(dir.path(), None);
     (0..4).for_each(|number| node.apply(number));
-    node.knows(4 * KEYS);
+    node.assert_keys(4 * KEYS);
     let checkpoint = node.checkpoint();
     node.stop();
     for harm in ["none", "summaries", "pages", "gone"] {
@@ -154,8 +154,8 @@ fn lookups_survive_a_restart_and_a_damaged_or_missing_index() {
             _ => {}
         }
         let node = Node::start(dir.path(), Some(&checkpoint));
-        assert_eq!(node.machine.keys_in_memory(), 0, "{harm}");
-        node.knows(4 * KEYS);
+        assert_eq!(node.state_machine.keys_in_memory(), 0, "{harm}");
+        node.assert_keys(4 * KEYS);
         node.stop();
     }
 }
@@ -170,7 +170,7 @@ fn blocks_that_no_checkpoint_lists_are_swept_at_startup() {
     node.apply(2);
     node.stop();
     let mut node = Node::start(dir.path(), Some(&checkpoint));
-    node.knows(2 * KEYS);
+    node.assert_keys(2 * KEYS);
     // Apply a different entry than before, so that it gets a different block.
     node.apply(3);
     assert_eq!(node.index.inner.store.blocks().len(), 3);
@@ -191,10 +191,10 @@ fn damaged_key_runs_are_reported_and_never_used() {
     bytes[200] ^= 1;
     std::fs::write(&runs, bytes).unwrap();
     let asked = KeyToResolve { key: key_hash(b"7"), created_at: LogTime::ZERO };
-    let places = node.machine.key_outcome(&asked, &KeyIndexResults::new()).unwrap_err();
+    let places = node.state_machine.key_outcome(&asked, &KeyIndexResults::new()).unwrap_err();
     node.index.find(GROUP, KeyLookupId(1), places);
     let StorageNotice::Damaged { group, .. } = node.stored.recv().unwrap() else { panic!("damage is reported") };
     assert_eq!(group, GROUP);
-    assert!(node.told.try_recv().is_err(), "the lookup is never answered");
+    assert!(node.key_notices.try_recv().is_err(), "the lookup is never answered");
     node.stop();
 }

@@ -39,7 +39,7 @@ impl KeyIndexWorkers {
             own.store.flush();
         })?;
         let finding = thread("keys-out").spawn(move || {
-            for LookupJob { group, lookup: question, places } in finds {
+            for LookupJob { group, lookup: question, locations: places } in finds {
                 let found = loop {
                     match inner.find(group, &places, &storage) {
                         Err(StorageError::Io { source, .. }) if is_resource_exhausted(&source) => {
