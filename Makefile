@@ -12,7 +12,7 @@ MODE ?=
 SEEDS ?= 10000
 HOURS ?= 1
 
-.PHONY: run test test-long chaos check fix bench failovers sim sim-mutants sim-long sim-quiet docs help
+.PHONY: run test test-long chaos check fix bench failovers sim sim-mutants sim-long sim-quiet docs book help
 
 help:            ## list the targets
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -57,6 +57,9 @@ sim-long:        ## simulate fresh seeds for HOURS=1
 
 sim-quiet:       ## simulate HOURS=4 without faults; no failover may happen
 	@$(CARGO) run --quiet --release -p quorate-sim -- --quiet $(HOURS)
+
+book:            ## render the book into target/book
+	@.ci/book
 
 docs:            ## build the API documentation
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps

@@ -23,6 +23,7 @@ pub use crate::net::{
     Admin, Client, ClientBuilder, ConnectError, Consumer, ConsumerBuilder, ConsumerRecord, DeliveryFuture, KeyLookup,
     LastCommitted, Outage, Producer, ProducerBuilder, ResumePoint, SendError, StartAt, TrySendError, Unresolved,
 };
+pub use quorate_proto::batch::Codec;
 pub use quorate_proto::control::{Retention, RetentionChange};
 pub use quorate_proto::ids::{ClusterId, NodeId, Offset, PartitionNo, Term, TopicId};
 pub use quorate_proto::refusal::{Reason, Refusal};

@@ -48,6 +48,9 @@ pub enum ServerError {
     /// Reading or writing the partitions' files failed.
     #[error("storage: {0}")]
     Storage(String),
+    /// The node shut down before it could hand off this many leaderships.
+    #[error("shut down while still leading {0} partitions")]
+    StillLeading(usize),
     /// The observers refuse this identity.
     #[error("refused by the observers: {0}")]
     Refused(String),
@@ -109,7 +112,12 @@ impl ServerError {
             Self::Config(_) | Self::DataDir { .. } | Self::Listen(_) | Self::Metrics(_) => EXIT_CONFIG,
             Self::Wal(_) => EXIT_DISK,
             Self::Refused(_) => EXIT_REFUSED,
-            Self::Transient(_) | Self::Storage(_) | Self::NewDisk | Self::Supervisor(_) | Self::Io { .. } => 1,
+            Self::Transient(_)
+            | Self::Storage(_)
+            | Self::StillLeading(_)
+            | Self::NewDisk
+            | Self::Supervisor(_)
+            | Self::Io { .. } => 1,
         }
     }
 }

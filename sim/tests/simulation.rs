@@ -79,7 +79,8 @@ fn a_producer_with_a_short_timeout_abandons_records_and_resolves_them() {
     assert_eq!(outcome.violation, None, "{}", outcome.coverage);
     let [acknowledged, unresolved] = ["acknowledged", "unresolved"].map(|count| outcome.coverage.get(count));
     assert!(acknowledged > 4_096 && unresolved > 4_096, "{}", outcome.coverage);
-    let [committed, void] = ["abandoned and committed", "abandoned and voided"].map(|fate| outcome.coverage.get(fate));
+    let [committed, void] =
+        ["abandoned and committed", "abandoned and voided"].map(|label| outcome.coverage.get(label));
     assert!(committed > 0 && void > 0 && committed + void == unresolved, "{}", outcome.coverage);
 }
 

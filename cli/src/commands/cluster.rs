@@ -22,7 +22,7 @@ node by node. The command is refused while any node or observer runs the older v
     #[command(after_help = "\
 Cluster time is the median of the observers' wall clocks. After it jumps, nothing expires until you
 accept the new time. Existing records and keys then count as new, so the jump deletes nothing.
-Without --plan, this only shows the time and a plan token. Follow docs/runbooks/time-leap.md.")]
+Without --plan, this only shows the time and a plan token. Follow docs/runbooks/clock-jump.md.")]
     AcceptTime {
         /// Execute the plan with this token
         #[arg(long, value_name = "TOKEN")]
@@ -66,7 +66,7 @@ async fn accept_time(plan: Option<&str>, global: &GlobalArgs, output: &Output) -
     } else {
         output.line(&format!("Cluster time is {time}. Nothing was changed."));
         output.item(&format!("If that time is correct: {}", answer.effect));
-        output.line("Otherwise, correct the observers' clocks first (docs/runbooks/time-leap.md).");
+        output.line("Otherwise, correct the observers' clocks first (docs/runbooks/clock-jump.md).");
         output.line(&format!("plan {}, valid 10 min. To execute it:", answer.plan));
         output.line(&format!("  quorate cluster accept-time --plan {}", answer.plan));
     }

@@ -17,7 +17,7 @@ use crate::support::output::{plural, Output};
 use crate::support::time::{format_timestamp, parse_duration};
 
 /// The observers keep this many failover records.
-const MAX_RECORDS: u32 = 1_000;
+const MAX_RECORDS: u32 = 5_000;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -18,6 +18,7 @@ mod metrics;
 mod observer_recovery;
 mod python;
 mod repair;
+mod tutorial;
 mod upgrade;
 mod wal_damage;
 mod why;

@@ -72,18 +72,11 @@ impl From<&ProducerReport> for DescribeProducerResponse {
     fn from(report: &ProducerReport) -> Self {
         let (as_of_us, retained_since_us) = (report.as_of.0, report.retained_since.0);
         let Some(ProducerInfo { id: producer, epoch, next, newest }) = report.state else {
-            return Self { as_of_us, retained_since_us: retained_since_us, ..Self::default() };
+            return Self { as_of_us, retained_since_us, ..Self::default() };
         };
         let (producer_id, producer_epoch) = (Bytes::copy_from_slice(&producer.to_bytes()), epoch.0);
         let newest = newest.map(Into::into);
-        Self {
-            producer_id,
-            producer_epoch,
-            next_sequence: next.0,
-            newest,
-            as_of_us,
-            retained_since_us: retained_since_us,
-        }
+        Self { producer_id, producer_epoch, next_sequence: next.0, newest, as_of_us, retained_since_us }
     }
 }
 

@@ -193,7 +193,7 @@ impl Runbook {
             Self::WalStalled => "docs/runbooks/wal-stalled.md",
             Self::NodeDead => "docs/runbooks/node-dead.md",
             Self::ReplicaLagging => "docs/runbooks/replica-lagging.md",
-            Self::ClockJump => "docs/runbooks/time-leap.md",
+            Self::ClockJump => "docs/runbooks/clock-jump.md",
             Self::KeyWindowShortened => "docs/runbooks/keys-short.md",
             Self::LogBehind => "docs/runbooks/log-behind.md",
             Self::DiskFull => "docs/runbooks/disk-full.md",

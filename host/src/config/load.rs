@@ -73,7 +73,7 @@ fn overrides(layers: &Layers<'_>, defaults: &Defaults) -> Result<Vec<(String, Va
         }
     }
     for (key, text) in &layers.flags {
-        all.push(from_text(key, text, Source::Flag(format!("--{}", key.replace(['.', '_'], "-")))));
+        all.push(from_text(key, text, Source::Flag(format!("--set {key}"))));
     }
     Ok(all)
 }
@@ -198,7 +198,7 @@ mod tests {
         assert_eq!(loaded.value.observers, ["a:1", "b:2"]);
         assert_eq!(loaded.value.metrics.as_deref(), Some("127.0.0.1:9"));
         let setting = |key: &str| loaded.settings.iter().find(|setting| setting.key == key).unwrap();
-        assert_eq!(setting("data_dir").source.to_string(), "flag --data-dir");
+        assert_eq!(setting("data_dir").source.to_string(), "flag --set data_dir");
         assert_eq!(setting("timing.fence_ms").source.to_string(), "environment QUORATE_TIMING_FENCE_MS");
         assert_eq!(setting("timing.fence_ms").default.as_deref(), Some("1200"));
         assert_eq!(setting("timing.observed").source, Source::Default);
@@ -248,7 +248,7 @@ mod tests {
 
         let flags = vec![pair("timing.fence_ms", "-1")];
         let error = load::<Config>(&Layers { env, flags, ..Layers::default() }).unwrap_err().to_string();
-        assert!(error.starts_with("key `timing.fence_ms` (flag --timing-fence-ms): "), "{error}");
+        assert!(error.starts_with("key `timing.fence_ms` (flag --set timing.fence_ms): "), "{error}");
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! which was never acknowledged. Anything else is damage: a record of this file follows the invalid bytes or, without
 //! recycling, the tail has no valid record header or has the length of a complete record.
 //!
-//! A record of raft-engine 0.4 (`log_batch.rs`) consists of `length << 8 | compression` (u64, big-endian), the footer's
+//! A record of raft-engine 0.4 (`log_batch`) consists of `length << 8 | compression` (u64, big-endian), the footer's
 //! offset (u64, big-endian), the entries, the footer, and the footer's CRC-32 XOR the file number (little-endian).
 
 use std::path::Path;

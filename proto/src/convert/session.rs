@@ -262,11 +262,9 @@ impl From<SessionDown> for wire::SessionDown {
                 observer_leader: id(observer_leader),
                 cluster_time_us: cluster_time.0,
             }),
-            SessionDown::Refused { reason, fatal, raise_above } => Kind::Refused(wire::Refused {
-                reason,
-                fatal: fatal,
-                raise_above: raise_above.map_or(0, Incarnation::get),
-            }),
+            SessionDown::Refused { reason, fatal, raise_above } => {
+                Kind::Refused(wire::Refused { reason, fatal, raise_above: raise_above.map_or(0, Incarnation::get) })
+            }
             SessionDown::Permits(permits) => {
                 Kind::Permits(wire::Permits { permits: permits.into_iter().map(Into::into).collect() })
             }
@@ -278,7 +276,7 @@ impl From<SessionDown> for wire::SessionDown {
                 sent,
                 cluster_time,
                 observer_leader,
-                no_drain_target: nobody_else,
+                no_drain_target,
                 time_accepted,
                 forward_jump_accepted,
                 accepts_deltas: remembers,
@@ -287,7 +285,7 @@ impl From<SessionDown> for wire::SessionDown {
                 cluster_time_us: cluster_time.0,
                 sent: sent.0,
                 observer_leader: id(observer_leader),
-                no_drain_target: nobody_else,
+                no_drain_target,
                 time_accepted_us: time_accepted.0,
                 forward_jump_accepted_us: forward_jump_accepted.0,
                 accepts_deltas: remembers,

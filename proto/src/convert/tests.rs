@@ -298,8 +298,8 @@ proptest! {
         let observer = ObserverInfo { stalled: true, log_damaged: true, ..observer };
         let life = ObserverIncarnation { node: NodeId(9), incarnation: Incarnation(term), disk: DiskId(disk) };
         let last = (Term(term), LogIndex(7));
-        let attendance = RejoinInfo { disk: DiskId(disk), term: Term(term), last, heard: vec![life] };
-        let table = LastHeard { observer, wall: LogTime(wall), steady_time: LogTime(wall / 2), nodes, rejoin: attendance };
+        let rejoin = RejoinInfo { disk: DiskId(disk), term: Term(term), last, heard: vec![life] };
+        let table = LastHeard { observer, wall: LogTime(wall), steady_time: LogTime(wall / 2), nodes, rejoin };
         prop_assert_eq!(LastHeard::try_from(wire::LastHeard::from(table.clone())), Ok(table));
     }
 }

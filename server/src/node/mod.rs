@@ -110,7 +110,7 @@ async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError>
         return Err(ServerError::Refused(reason));
     }
     if leaders > 0 {
-        return Err(ServerError::Storage(format!("shut down while still leading {leaders} partitions")));
+        return Err(ServerError::StillLeading(leaders));
     }
     tracing::info!("closed");
     if let Some(ExitReason::NewDisk(above)) = exit_reason {

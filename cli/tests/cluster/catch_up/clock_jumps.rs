@@ -98,7 +98,7 @@ fn unix_seconds() -> u64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_secs()
 }
 
-/// The alarm of `docs/runbooks/time-leap.md`.
+/// The alarm of `docs/runbooks/clock-jump.md`.
 fn expiry_paused(cluster: &Cluster) -> [bool; 3] {
     [1, 2, 3].map(|id| sample(&scrape(cluster.ports().node_metrics(id)), "quorate_expiry_paused") > Some(0.0))
 }

@@ -148,18 +148,18 @@ proptest! {
         for step in steps.iter().filter(|step| !matches!(step, Step::Wait(_))) {
             let before = machine.high_watermark();
             let (told, _) = play(&mut machine, std::slice::from_ref(step), &mut next, &mut now);
-            let (key, fate) = match step {
+            let (key, outcome) = match step {
                 Step::Resolve(key) => (*key, told[0]),
                 Step::Publish(key) => {
-                    let fate = outcome_of(&machine, &key_query(&format!("k{key}"), 0));
+                    let outcome = outcome_of(&machine, &key_query(&format!("k{key}"), 0));
                     let is_new = machine.high_watermark() > before;
-                    prop_assert!(!is_new || matches!(fate, KeyStatus::Committed(offset, _) if offset == before));
-                    (*key, fate)
+                    prop_assert!(!is_new || matches!(outcome, KeyStatus::Committed(offset, _) if offset == before));
+                    (*key, outcome)
                 }
                 Step::Wait(_) => unreachable!("left out"),
             };
-            prop_assert_ne!(fate, KeyStatus::Unseen);
-            prop_assert_eq!(*decided.entry(key).or_insert(fate), fate, "{:?}", step);
+            prop_assert_ne!(outcome, KeyStatus::Unseen);
+            prop_assert_eq!(*decided.entry(key).or_insert(outcome), outcome, "{:?}", step);
         }
     }
 }

@@ -185,7 +185,7 @@ impl<P: Policy> World<P> {
                 self.coverage.count("membership steps");
                 self.log(format_args!("node-{} changes the members of {group}", id.0));
             }
-            Note::OverloadChanged(strain) => self.coverage.count(format!("degraded mode {}", strain.number())),
+            Note::OverloadChanged(level) => self.coverage.count(format!("degraded mode {}", level.number())),
             Note::RejectedAsStale { .. } => self.coverage.count("stale messages rejected"),
         }
     }
