@@ -134,9 +134,11 @@ impl Broker {
             }
             self.check_serving(&view)?;
         }
-        let response = self.long_poll(&view, &caller.connection, request, deadline).await?;
-        self.check_fence(&view, response.term)?;
-        Ok(response)
+        let term = view.view().term;
+        let result = self.long_poll(&view, &caller.connection, request, deadline).await;
+        // An error describes the log too: a deposed leader must not tell a consumer that its offset is out of range.
+        self.check_fence(&view, result.as_ref().map_or(term, |response| response.term))?;
+        result
     }
 
     /// Reads until there are enough records and there is memory for them. The caller checks the fence afterwards.

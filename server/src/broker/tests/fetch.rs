@@ -94,6 +94,24 @@ async fn a_read_that_ends_after_the_fence_closed_is_refused() {
 }
 
 #[tokio::test]
+async fn a_read_that_fails_after_the_fence_closed_reports_the_fence() {
+    let node = node();
+    // The view has a record that the stopped storage cannot return.
+    node.lead(1);
+    node.broker.backend.storage.stop();
+    assert_ne!(node.fetch(fetch_from(0)).await.unwrap_err().reason, Reason::Fenced);
+    // Retry if the reading thread answers before the fence can be closed.
+    for _ in 0..100 {
+        let mut reading = pin!(node.fetch(fetch_from(0)));
+        if futures::poll!(reading.as_mut()).is_pending() {
+            node.view.set_serve_until(BootTime(0));
+            return assert_eq!(reading.await.unwrap_err().reason, Reason::Fenced);
+        }
+    }
+    panic!("no read was in flight");
+}
+
+#[tokio::test]
 async fn a_follower_refuses_and_names_the_leader() {
     let node = node();
     let refused = node.fetch(fetch_from(0)).await.unwrap_err();
