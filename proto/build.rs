@@ -4,11 +4,14 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 7] = [
+const FILES: [&str; 10] = [
     "quorate/v1/common.proto",
     "quorate/v1/log.proto",
     "quorate/v1/directory.proto",
     "quorate/v1/replica.proto",
+    "quorate/v1/groups.proto",
+    "quorate/v1/offsets.proto",
+    "quorate/internal/v1/offsets.proto",
     "quorate/internal/v1/peer.proto",
     "quorate/internal/v1/session.proto",
     "quorate/internal/v1/state.proto",

@@ -6,6 +6,7 @@
 //! - [`refusal`], [`reasons`]: the errors that clients receive.
 //! - [`batch`], [`entry`], [`key_run`], [`file_header`]: the binary formats, which use [`hash`] and [`varint`].
 //! - [`names`], [`address`], [`slot`], [`limits`]: validation, partitioning and size limits.
+//! - [`groups`]: names, limits and offset sets of consumer groups.
 //! - [`produced_record`]: a producer's latest record.
 //!
 //! `docs/reference/formats.md` specifies the binary formats.
@@ -16,6 +17,7 @@ pub mod control;
 pub mod convert;
 pub mod entry;
 pub mod file_header;
+pub mod groups;
 pub mod hash;
 pub mod ids;
 pub mod key_run;
@@ -37,11 +39,16 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/quorate.v1.rs"));
 }
 
-/// Private messages between nodes and on disk (package `quorate.internal.v1`).
-#[allow(missing_docs, clippy::all)]
-pub mod internal {
-    include!(concat!(env!("OUT_DIR"), "/quorate.internal.v1.rs"));
+// The generated code finds the public messages by a relative path, so its modules must nest like its package name.
+mod internal_package {
+    /// Private messages between nodes and on disk (package `quorate.internal.v1`).
+    #[allow(missing_docs, clippy::all)]
+    pub mod v1 {
+        include!(concat!(env!("OUT_DIR"), "/quorate.internal.v1.rs"));
+    }
 }
+
+pub use internal_package::v1 as internal;
 
 /// Encoded `FileDescriptorSet` of all `.proto` files, for gRPC server reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -40,11 +40,11 @@ pub fn code(reason: Reason) -> Code {
         | Reason::Handoff
         | Reason::Degraded
         | Reason::Unreachable => Code::Unavailable,
-        Reason::Busy | Reason::Quota | Reason::StorageFull => Code::ResourceExhausted,
+        Reason::Busy | Reason::Quota | Reason::StorageFull | Reason::LimitExceeded => Code::ResourceExhausted,
         Reason::TooLarge | Reason::BadBatch | Reason::InvalidArgument | Reason::WrongPartition => Code::InvalidArgument,
         Reason::Expired | Reason::Deadline => Code::DeadlineExceeded,
         Reason::OffsetOutOfRange => Code::OutOfRange,
-        Reason::UnknownTopic => Code::NotFound,
+        Reason::UnknownTopic | Reason::UnknownGroup => Code::NotFound,
         Reason::AlreadyExists => Code::AlreadyExists,
         Reason::Corrupt => Code::DataLoss,
         Reason::Unauthenticated => Code::Unauthenticated,

@@ -296,6 +296,7 @@ impl Directory {
                 change: p.change,
                 retention: topic.map(|t| t.retention).unwrap_or_default(),
                 deleted: topic.is_some_and(|t| t.deleted.is_some()),
+                consumer_groups: Vec::new(),
             })
         });
         Assignments {

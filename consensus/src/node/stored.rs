@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::control::{Assignment, Retention};
+use quorate_proto::groups::BadName;
 use quorate_proto::ids::{ConfigVersion, GroupId, NodeId, PartitionNo, ReplicaId, TopicId};
 use quorate_proto::internal;
 
@@ -40,6 +41,7 @@ pub fn encode_assignment(assignment: &Assignment) -> Bytes {
         retention_bytes: assignment.retention.bytes_or_zero(),
         keys_min: assignment.retention.keys_or_zero(),
         deleted: assignment.deleted,
+        consumer_groups: assignment.consumer_groups.iter().map(Into::into).collect(),
     }
     .encode_to_vec()
     .into()
@@ -68,6 +70,8 @@ pub fn decode_assignment(bytes: Bytes) -> Result<Assignment, BadAssignment> {
             .map_err(|error: quorate_proto::convert::ConvertError| BadAssignment(error.to_string()))?,
         retention: Retention::from_numbers(stored.retention_age_ms, stored.retention_bytes, stored.keys_min),
         deleted: stored.deleted,
+        consumer_groups: (stored.consumer_groups.into_iter().map(TryInto::try_into).collect::<Result<_, BadName>>())
+            .map_err(|bad| BadAssignment(bad.to_string()))?,
     })
 }
 
@@ -86,6 +90,7 @@ pub(crate) fn restore_state_machine(
 #[cfg(test)]
 mod tests {
     use quorate_proto::control::{ChangePhase, MembershipChange};
+    use quorate_proto::groups::GroupDirective;
     use quorate_proto::ids::TaskId;
 
     use super::*;
@@ -110,6 +115,7 @@ mod tests {
             }),
             retention: Retention::from_numbers(86_400_000, 1 << 30, 20_000),
             deleted: true,
+            consumer_groups: vec![GroupDirective::new("settlement".parse().unwrap())],
         };
         assert_eq!(decode_assignment(encode_assignment(&assignment)), Ok(assignment));
         assert!(decode_assignment(Bytes::from_static(b"\xff\xff")).is_err());

@@ -1,6 +1,7 @@
 //! Replica assignments and membership changes (protocol M1).
 
 use super::Retention;
+use crate::groups::GroupDirective;
 use crate::ids::{
     ConfigVersion, DirectoryVersion, FeatureLevel, GroupId, Incarnation, NodeId, PartitionNo, ReplicaId, TaskId,
     TopicId,
@@ -75,6 +76,8 @@ pub struct Assignment {
     pub retention: Retention,
     /// The topic is deleted but restorable: the replica keeps running and serves no clients.
     pub deleted: bool,
+    /// The consumer groups of the topic, including recently deleted ones, ordered by name (protocol G3).
+    pub consumer_groups: Vec<GroupDirective>,
 }
 
 /// A node's addresses and its latest registered incarnation.

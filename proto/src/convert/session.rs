@@ -9,6 +9,7 @@ use crate::control::{
     Assignment, Assignments, ExitNotice, FailoverTimings, Hello, LastServed, LockProof, PeerInfo, Retention,
     SessionDown, SessionUp,
 };
+use crate::groups::BadName;
 use crate::ids::{
     ClusterId, ConfigVersion, DirectoryVersion, DiskId, FeatureLevel, GroupId, Incarnation, NodeId, PartitionNo,
     PermitEpoch, ReplicaId, Term, TopicId,
@@ -179,6 +180,7 @@ impl From<Assignments> for wire::Assignments {
             retention_bytes: one.retention.bytes_or_zero(),
             keys_min: one.retention.keys_or_zero(),
             deleted: one.deleted,
+            consumer_groups: one.consumer_groups.iter().map(Into::into).collect(),
         };
         let retired =
             |(group, replica): (GroupId, ReplicaId)| wire::Retired { group_id: group.get(), replica: replica.get() };
@@ -228,6 +230,8 @@ impl TryFrom<wire::Assignment> for Assignment {
             change: raw.change.map(TryInto::try_into).transpose()?,
             retention: Retention::from_numbers(raw.retention_age_ms, raw.retention_bytes, raw.keys_min),
             deleted: raw.deleted,
+            consumer_groups: (raw.consumer_groups.into_iter().map(TryInto::try_into).collect::<Result<_, BadName>>())
+                .map_err(|bad| ConvertError::new("Assignment", "consumer_groups", bad.to_string()))?,
         })
     }
 }

@@ -230,6 +230,7 @@ fn down() -> impl Strategy<Value = SessionDown> {
             }),
             retention: Retention::from_numbers(g, r, n.2),
             deleted: n.2 % 3 == 0,
+            consumer_groups: vec![crate::groups::GroupDirective::new("settlement".parse().unwrap())],
         };
         let retired = vec![(GroupId(g), ReplicaId(r))];
         let level = FeatureLevel(7);

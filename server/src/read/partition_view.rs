@@ -317,6 +317,7 @@ mod tests {
             change: None,
             retention: Default::default(),
             deleted: false,
+            consumer_groups: Vec::new(),
         };
         PartitionView::new(assignment, GroupId(7), Arc::clone(budget))
     }

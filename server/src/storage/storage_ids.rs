@@ -120,6 +120,7 @@ mod tests {
             change: joins.then_some(change),
             retention: Default::default(),
             deleted: false,
+            consumer_groups: Vec::new(),
         }
     }
 

@@ -51,6 +51,7 @@ pub(super) fn assignment(node: u64) -> Assignment {
         change: None,
         retention: Retention::default(),
         deleted: false,
+        consumer_groups: Vec::new(),
     }
 }
 

@@ -70,6 +70,7 @@ fn node_with(limits: ClientLimits) -> Node {
         change: None,
         retention: Default::default(),
         deleted: false,
+        consumer_groups: Vec::new(),
     };
     let view = Arc::new(PartitionView::new(assignment, GroupId(5), TailCacheBudget::new(1 << 20)));
     let views = Arc::new(PartitionViews::default());
