@@ -220,9 +220,7 @@ impl DirectoryCommand {
             CommandKind::Register(hello) => Kind::Register(registration_to_wire(hello)),
             CommandKind::CreateTopic { name, topic, partitions, retention } => {
                 Kind::CreateTopic(wire::CreateTopicCommand {
-                    retention_age_ms: retention.age_ms(),
-                    retention_bytes: retention.bytes_or_zero(),
-                    keys_min: retention.keys_or_zero(),
+                    settings: Some((*retention).into()),
                     name: name.clone(),
                     topic_id: Bytes::copy_from_slice(&topic.to_bytes()),
                     partitions: u32::try_from(partitions.len()).unwrap_or(u32::MAX),
@@ -337,7 +335,7 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
                 name: raw.name,
                 topic: required_field(TopicId::from_slice(&raw.topic_id), "CreateTopicCommand", "topic_id")?,
                 partitions: placements.to_vec(),
-                retention: Retention::from_numbers(raw.retention_age_ms, raw.retention_bytes, raw.keys_min),
+                retention: Retention::from(raw.settings),
             }
         }
         Kind::AlterTopic(_) | Kind::DeleteTopic(_) | Kind::RestoreTopic(_) | Kind::AgeDeletedTopic(_) => {

@@ -54,9 +54,7 @@ impl Directory {
             name: t.name.clone(),
             groups: t.groups.iter().map(|g| g.get()).collect(),
             created_at_us: t.created.0,
-            retention_age_ms: t.retention.age_ms(),
-            retention_bytes: t.retention.bytes_or_zero(),
-            keys_min: t.retention.keys_or_zero(),
+            settings: Some(t.retention.into()),
             deleted_at_us: t.deleted.map_or(0, |deleted| deleted.at.0),
             deleted_left_ms: t.deleted.map_or(0, |deleted| millis(deleted.remaining)),
         };
@@ -161,7 +159,7 @@ fn topic_from_wire(raw: wire::TopicRecord) -> Result<Topic, SnapshotDecodeError>
         name: raw.name,
         groups: raw.groups.into_iter().map(GroupId).collect(),
         created: LogTime(raw.created_at_us),
-        retention: Retention::from_numbers(raw.retention_age_ms, raw.retention_bytes, raw.keys_min),
+        retention: Retention::from(raw.settings),
         // A deleted topic is purged before its remaining time is stored as zero.
         deleted: (raw.deleted_left_ms > 0).then_some(deleted),
     })

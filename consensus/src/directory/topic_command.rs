@@ -74,9 +74,7 @@ impl TopicCommand {
         match self {
             Self::Alter { topic, change, principal } => Kind::AlterTopic(wire::AlterTopic {
                 topic_id: id(*topic),
-                retention_age_ms: change.age.map(|age| age.map_or(0, millis)),
-                retention_bytes: change.bytes.map(|bytes| bytes.unwrap_or(0)),
-                keys_min: change.keys,
+                settings: Some((*change).into()),
                 principal: principal.clone(),
             }),
             Self::Delete { topic, grace_period, principal, effect } => Kind::DeleteTopic(wire::DeleteTopic {
@@ -99,7 +97,7 @@ impl TopicCommand {
         Ok(match raw {
             Kind::AlterTopic(raw) => Self::Alter {
                 topic: topic(&raw.topic_id, "AlterTopic")?,
-                change: RetentionChange::from_numbers(raw.retention_age_ms, raw.retention_bytes, raw.keys_min),
+                change: RetentionChange::from(raw.settings),
                 principal: raw.principal,
             },
             Kind::DeleteTopic(raw) => Self::Delete {

@@ -79,18 +79,7 @@ impl Directory {
             (TopicCommand::Alter { change, principal, .. }, None) => {
                 let before = topic.retention;
                 topic.retention = change.apply_to(before);
-                let keys = |kept: Retention| kept.key_window_limits().min;
-                let effect = match keys(before) == keys(topic.retention) {
-                    true => format!("records are kept {}; before: {before}", topic.retention),
-                    false => {
-                        let (now, before) = (keys(topic.retention), keys(before));
-                        format!(
-                            "records are kept {}, with at least {now} keys per partition; before: {before}",
-                            topic.retention
-                        )
-                    }
-                };
-                record(principal, "topic alter", String::new(), effect)
+                record(principal, "topic alter", String::new(), describe_change(before, topic.retention))
             }
             (TopicCommand::Delete { grace_period, principal, effect, .. }, None) if !grace_period.is_zero() => {
                 topic.deleted = Some(Deletion { at, remaining: grace_period });
@@ -140,4 +129,22 @@ impl Directory {
         }
         self.bump_topology();
     }
+}
+
+/// The effect of `topic alter`, for the audit record: the limits for records, and each other setting that changed.
+fn describe_change(before: Retention, after: Retention) -> String {
+    let others = |kept: Retention| {
+        [
+            ("retain until consumed", kept.until_consumed.to_string()),
+            ("minimum keys per partition", kept.key_window_limits().min.to_string()),
+            ("trace history", kept.describe_trace_history()),
+        ]
+    };
+    let mut effect = format!("records are kept {after}; before: {before}");
+    for ((name, old), (_, new)) in others(before).into_iter().zip(others(after)) {
+        if old != new {
+            effect += &format!("; {name}: {new} (before: {old})");
+        }
+    }
+    effect
 }

@@ -37,9 +37,7 @@ pub fn encode_assignment(assignment: &Assignment) -> Bytes {
             .collect(),
         config_version: assignment.config_version.get(),
         change: assignment.change.map(Into::into),
-        retention_age_ms: assignment.retention.age_ms(),
-        retention_bytes: assignment.retention.bytes_or_zero(),
-        keys_min: assignment.retention.keys_or_zero(),
+        settings: Some(assignment.retention.into()),
         deleted: assignment.deleted,
         consumer_groups: assignment.consumer_groups.iter().map(Into::into).collect(),
     }
@@ -68,7 +66,7 @@ pub fn decode_assignment(bytes: Bytes) -> Result<Assignment, BadAssignment> {
             .map(TryInto::try_into)
             .transpose()
             .map_err(|error: quorate_proto::convert::ConvertError| BadAssignment(error.to_string()))?,
-        retention: Retention::from_numbers(stored.retention_age_ms, stored.retention_bytes, stored.keys_min),
+        retention: Retention::from(stored.settings),
         deleted: stored.deleted,
         consumer_groups: (stored.consumer_groups.into_iter().map(TryInto::try_into).collect::<Result<_, BadName>>())
             .map_err(|bad| BadAssignment(bad.to_string()))?,
@@ -113,7 +111,7 @@ mod tests {
                 remove: ReplicaId(12),
                 phase: ChangePhase::Promote,
             }),
-            retention: Retention::from_numbers(86_400_000, 1 << 30, 20_000),
+            retention: Retention { bytes: Some(1 << 30), until_consumed: true, ..Retention::default() },
             deleted: true,
             consumer_groups: vec![GroupDirective::new("settlement".parse().unwrap())],
         };

@@ -45,9 +45,7 @@ fn describe_topic(core: &ObserverCore, topic: &Topic, now: BootTime) -> v1::Topi
         partitions: u32::try_from(topic.groups.len()).unwrap_or(u32::MAX),
         created_at_us: topic.created.0,
         partition: partitions.map(|p| describe_partition(core, topic, p, now)).collect(),
-        retention_age_ms: topic.retention.age_ms(),
-        retention_bytes: topic.retention.bytes_or_zero(),
-        keys_min: topic.retention.key_window_limits().min,
+        settings: Some(topic.retention.with_defaults().into()),
         deleted_at_us: topic.deleted.map_or(0, |deleted| deleted.at.0),
         restorable_ms: topic.deleted.map_or(0, |d| u64::try_from(d.remaining.as_millis()).unwrap_or(u64::MAX)),
     }

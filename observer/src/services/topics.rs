@@ -23,7 +23,7 @@ impl DirectoryService {
             return Err(invalid_argument(&name, what, "choose a count in that range"));
         }
         let operation = parse_operation_id(&name, &request.operation_id)?;
-        let retention = Retention::from_numbers(request.retention_age_ms, request.retention_bytes, request.keys_min);
+        let retention = Retention::from(request.settings);
         let retention = validate_retention(&name, retention)?;
         let topic_id = TopicId(rand::random());
         self.admin(AdminRequest::CreateTopic { name: name.clone(), partitions, operation, topic_id, retention })
@@ -38,13 +38,9 @@ impl DirectoryService {
     ) -> Result<v1::TopicDescription, Refusal> {
         let name = full_name(&request.topic)?;
         let operation = parse_operation_id(&name, &request.operation_id)?;
-        let change = RetentionChange::from_numbers(request.retention_age_ms, request.retention_bytes, request.keys_min);
+        let change = RetentionChange::from(request.settings);
         if change == RetentionChange::default() {
-            return Err(invalid_argument(
-                &name,
-                "the request changes no setting",
-                "set retention_age_ms, retention_bytes or keys_min",
-            ));
+            return Err(invalid_argument(&name, "the request changes no setting", "set a field of `settings`"));
         }
         validate_retention(&name, change.apply_to(Retention::default()))?;
         self.admin(AdminRequest::AlterTopic { name: name.clone(), change, operation, principal }).await?;

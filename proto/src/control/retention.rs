@@ -1,11 +1,13 @@
-//! A topic's retention settings for records (protocol W6) and for idempotency keys (I7).
+//! A topic's retention settings for records (protocol W6), for idempotency keys (I7) and for the delivery history.
 
 use std::fmt;
 use std::time::Duration;
 
+use crate::groups::{TRACE_HISTORY_DEFAULT, TRACE_HISTORY_MAX};
 use crate::limits::{
     IN_MEMORY_KEY_WINDOWS, KEYS_IN_MEMORY, KEYS_MAX, KEYS_MIN, KEYS_MIN_FLOOR, RETENTION_AGE_MIN, RETENTION_BYTES_MIN,
 };
+use crate::v1::TopicSettings;
 
 /// Retention limits per partition. Once a limit is exceeded, the oldest segments are deleted. By default there is no
 /// limit.
@@ -17,6 +19,10 @@ pub struct Retention {
     pub bytes: Option<u64>,
     /// The minimum number of idempotency keys that a partition retains. `None` means [`KEYS_MIN`].
     pub keys: Option<u32>,
+    /// The age and size limits never delete a record that a consumer group of the topic has not acknowledged.
+    pub until_consumed: bool,
+    /// The size of the delivery history, in bytes. `None` means [`TRACE_HISTORY_DEFAULT`], and 0 means no history.
+    pub trace_bytes: Option<u64>,
 }
 
 /// An update to a [`Retention`]. `None` leaves a limit unchanged, and `Some(None)` removes it.
@@ -28,6 +34,10 @@ pub struct RetentionChange {
     pub bytes: Option<Option<u64>>,
     /// The new minimum number of keys.
     pub keys: Option<u32>,
+    /// Whether records are kept until every consumer group has acknowledged them.
+    pub until_consumed: Option<bool>,
+    /// The new size of the delivery history, in bytes.
+    pub trace_bytes: Option<u64>,
 }
 
 /// The size limits of a key window. It holds the keys of the last 24 h of log time, but between `min` and `max` keys.
@@ -64,29 +74,25 @@ impl KeyWindowLimits {
 }
 
 impl Retention {
-    /// Decodes the protobuf representation, in which 0 means no limit, or the default number of keys.
+    /// The same settings, with the defaults of the key window and of the delivery history filled in.
     #[must_use]
-    pub fn from_numbers(age_ms: u64, bytes: u64, keys: u32) -> Self {
-        let change = RetentionChange::from_numbers(Some(age_ms), Some(bytes), (keys > 0).then_some(keys));
-        change.apply_to(Self::default())
+    pub fn with_defaults(self) -> Self {
+        Self { keys: Some(self.key_window_limits().min), trace_bytes: Some(self.trace_history_bytes()), ..self }
     }
 
-    /// The age limit in milliseconds; 0 = none.
+    /// The size of each partition's delivery history, in bytes; 0 = no history.
     #[must_use]
-    pub fn age_ms(&self) -> u64 {
-        self.age.map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
+    pub fn trace_history_bytes(&self) -> u64 {
+        self.trace_bytes.unwrap_or(TRACE_HISTORY_DEFAULT)
     }
 
-    /// The size limit in bytes; 0 = none.
+    /// Describes the size of the delivery history, such as `1 MiB per partition` or `off`.
     #[must_use]
-    pub fn bytes_or_zero(&self) -> u64 {
-        self.bytes.unwrap_or(0)
-    }
-
-    /// The configured minimum number of keys; 0 = the default.
-    #[must_use]
-    pub fn keys_or_zero(&self) -> u32 {
-        self.keys.unwrap_or(0)
+    pub fn describe_trace_history(&self) -> String {
+        match self.trace_history_bytes() {
+            0 => "off".to_owned(),
+            bytes => format!("{} per partition", ExactSize(bytes)),
+        }
     }
 
     /// The size limits of each partition's key window.
@@ -119,18 +125,15 @@ impl Retention {
                 "a key window of {keys} keys is outside the allowed range of {KEYS_MIN_FLOOR} to {KEYS_MAX}"
             ));
         }
+        if let Some(bytes) = self.trace_bytes.filter(|bytes| *bytes > TRACE_HISTORY_MAX) {
+            let max = ExactSize(TRACE_HISTORY_MAX);
+            return Err(format!("a trace history of {bytes} bytes per partition is above the maximum of {max}"));
+        }
         Ok(())
     }
 }
 
 impl RetentionChange {
-    /// Decodes the protobuf representation, in which `Some(0)` removes the age or size limit.
-    #[must_use]
-    pub fn from_numbers(age_ms: Option<u64>, bytes: Option<u64>, keys: Option<u32>) -> Self {
-        let bound = |number: u64| (number > 0).then_some(number);
-        Self { age: age_ms.map(|ms| bound(ms).map(Duration::from_millis)), bytes: bytes.map(bound), keys }
-    }
-
     /// Returns `before` with this update applied.
     #[must_use]
     pub fn apply_to(&self, before: Retention) -> Retention {
@@ -138,21 +141,64 @@ impl RetentionChange {
             age: self.age.unwrap_or(before.age),
             bytes: self.bytes.unwrap_or(before.bytes),
             keys: self.keys.or(before.keys),
+            until_consumed: self.until_consumed.unwrap_or(before.until_consumed),
+            trace_bytes: self.trace_bytes.or(before.trace_bytes),
         }
     }
 }
 
-/// Describes the limits for records, such as `for 7 d, up to 10 GiB per partition`.
+impl From<RetentionChange> for TopicSettings {
+    fn from(change: RetentionChange) -> Self {
+        let millis = |age: Duration| u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        Self {
+            retention_age_ms: change.age.map(|age| age.map_or(0, millis)),
+            retention_bytes: change.bytes.map(|bytes| bytes.unwrap_or(0)),
+            keys_min: change.keys,
+            retain_until_consumed: change.until_consumed,
+            trace_history_bytes: change.trace_bytes,
+        }
+    }
+}
+
+impl From<Option<TopicSettings>> for RetentionChange {
+    fn from(settings: Option<TopicSettings>) -> Self {
+        let settings = settings.unwrap_or_default();
+        let limit = |number: u64| (number > 0).then_some(number);
+        Self {
+            age: settings.retention_age_ms.map(|ms| limit(ms).map(Duration::from_millis)),
+            bytes: settings.retention_bytes.map(limit),
+            keys: settings.keys_min,
+            until_consumed: settings.retain_until_consumed,
+            trace_bytes: settings.trace_history_bytes,
+        }
+    }
+}
+
+impl From<Retention> for TopicSettings {
+    fn from(Retention { age, bytes, keys, until_consumed, trace_bytes }: Retention) -> Self {
+        let until_consumed = Some(until_consumed);
+        RetentionChange { age: Some(age), bytes: Some(bytes), keys, until_consumed, trace_bytes }.into()
+    }
+}
+
+impl From<Option<TopicSettings>> for Retention {
+    fn from(settings: Option<TopicSettings>) -> Self {
+        RetentionChange::from(settings).apply_to(Self::default())
+    }
+}
+
+/// Describes the limits for records, such as `for 7 d, up to 10 GiB per partition, and until consumed`.
 impl fmt::Display for Retention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.age, self.bytes) {
-            (None, None) => f.write_str("forever"),
+            (None, None) => return f.write_str("forever"),
             (Some(age), None) => write!(f, "for {}", ExactDuration(age)),
             (None, Some(bytes)) => write!(f, "up to {} per partition", ExactSize(bytes)),
             (Some(age), Some(bytes)) => {
                 write!(f, "for {}, up to {} per partition", ExactDuration(age), ExactSize(bytes))
             }
-        }
+        }?;
+        f.write_str(if self.until_consumed { ", and until consumed" } else { "" })
     }
 }
 
@@ -187,22 +233,37 @@ mod tests {
 
     #[test]
     fn an_update_keeps_unspecified_settings() {
-        let week = Retention { age: Some(DAY * 7), bytes: Some(10 << 30), keys: Some(70_000) };
-        let change = RetentionChange::from_numbers(None, Some(0), None);
+        let week = Retention {
+            age: Some(DAY * 7),
+            bytes: Some(10 << 30),
+            keys: Some(70_000),
+            until_consumed: true,
+            trace_bytes: Some(0),
+        };
+        let change = RetentionChange::from(Some(TopicSettings { retention_bytes: Some(0), ..Default::default() }));
         assert_eq!(change.apply_to(week), Retention { bytes: None, ..week });
-        assert_eq!(Retention::from_numbers(week.age_ms(), week.bytes_or_zero(), week.keys_or_zero()), week);
-        assert!(Retention::from_numbers(0, 0, 5).is_unlimited());
-        assert_eq!(Retention::from_numbers(0, 0, 0), Retention::default());
+        assert_eq!(RetentionChange::from(Some(TopicSettings::from(change))), change);
+        for retention in [week, Retention::default()] {
+            assert_eq!(Retention::from(Some(TopicSettings::from(retention))), retention);
+        }
+        assert_eq!(Retention::from(None), Retention::default());
+        assert_eq!([week, Retention::default()].map(|kept| kept.trace_history_bytes()), [0, 1 << 20]);
     }
 
     #[test]
-    fn limits_below_the_minimum_are_refused() {
+    fn settings_outside_their_ranges_are_refused() {
         let none = Retention::default();
         assert!(Retention { age: Some(Duration::from_secs(7)), ..none }.validate().unwrap_err().contains("7s"));
         assert!(Retention { bytes: Some(10), ..none }.validate().unwrap_err().contains("10 bytes"));
         assert!(Retention { keys: Some(9), ..none }.validate().unwrap_err().contains("9 keys"));
-        let min =
-            Retention { age: Some(RETENTION_AGE_MIN), bytes: Some(RETENTION_BYTES_MIN), keys: Some(KEYS_MIN_FLOOR) };
+        assert!(Retention { trace_bytes: Some(9 << 20), ..none }.validate().unwrap_err().contains("8 MiB"));
+        let min = Retention {
+            age: Some(RETENTION_AGE_MIN),
+            bytes: Some(RETENTION_BYTES_MIN),
+            keys: Some(KEYS_MIN_FLOOR),
+            until_consumed: true,
+            trace_bytes: Some(0),
+        };
         assert_eq!(min.validate(), Ok(()));
         assert_eq!(Retention::default().validate(), Ok(()));
     }
@@ -217,10 +278,12 @@ mod tests {
 
     #[test]
     fn retention_is_displayed_in_the_largest_exact_unit() {
-        let text = |age, bytes| Retention { age, bytes, keys: None }.to_string();
+        let text = |age, bytes| Retention { age, bytes, ..Retention::default() }.to_string();
         assert_eq!(text(None, None), "forever");
         assert_eq!(text(Some(DAY * 7), Some(10 << 30)), "for 7 d, up to 10 GiB per partition");
         assert_eq!(text(Some(Duration::from_secs(5_400)), None), "for 90 min");
         assert_eq!(text(None, Some(1_500)), "up to 1500 B per partition");
+        let held = Retention { age: Some(DAY), until_consumed: true, ..Retention::default() };
+        assert_eq!(held.to_string(), "for 1 d, and until consumed");
     }
 }

@@ -176,9 +176,7 @@ impl From<Assignments> for wire::Assignments {
             members: one.members.into_iter().map(member).collect(),
             config_version: one.config_version.get(),
             change: one.change.map(Into::into),
-            retention_age_ms: one.retention.age_ms(),
-            retention_bytes: one.retention.bytes_or_zero(),
-            keys_min: one.retention.keys_or_zero(),
+            settings: Some(one.retention.into()),
             deleted: one.deleted,
             consumer_groups: one.consumer_groups.iter().map(Into::into).collect(),
         };
@@ -228,7 +226,7 @@ impl TryFrom<wire::Assignment> for Assignment {
             members: raw.members.into_iter().map(member).collect::<Result<_, ConvertError>>()?,
             config_version: ConfigVersion(raw.config_version),
             change: raw.change.map(TryInto::try_into).transpose()?,
-            retention: Retention::from_numbers(raw.retention_age_ms, raw.retention_bytes, raw.keys_min),
+            retention: Retention::from(raw.settings),
             deleted: raw.deleted,
             consumer_groups: (raw.consumer_groups.into_iter().map(TryInto::try_into).collect::<Result<_, BadName>>())
                 .map_err(|bad| ConvertError::new("Assignment", "consumer_groups", bad.to_string()))?,

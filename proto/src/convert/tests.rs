@@ -228,7 +228,13 @@ fn down() -> impl Strategy<Value = SessionDown> {
                 remove: ReplicaId(g),
                 phase: ChangePhase::Cancel,
             }),
-            retention: Retention::from_numbers(g, r, n.2),
+            retention: Retention {
+                age: Some(std::time::Duration::from_millis(g)),
+                bytes: Some(r),
+                keys: Some(n.2),
+                until_consumed: n.2 % 5 == 0,
+                trace_bytes: Some(n.0),
+            },
             deleted: n.2 % 3 == 0,
             consumer_groups: vec![crate::groups::GroupDirective::new("settlement".parse().unwrap())],
         };

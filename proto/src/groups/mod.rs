@@ -51,6 +51,11 @@ pub const FAILURE_REASON_MAX: usize = 256;
 /// Maximum length of the metadata of a committed offset, in bytes.
 pub const METADATA_MAX: usize = 4_096;
 
+/// The default size of a partition's delivery history, in bytes.
+pub const TRACE_HISTORY_DEFAULT: u64 = 1 << 20;
+/// Maximum size of a partition's delivery history, in bytes. The history is part of every checkpoint.
+pub const TRACE_HISTORY_MAX: u64 = 8 << 20;
+
 /// The longest prefix of `text` that has at most `max` bytes and ends between two characters.
 #[must_use]
 pub fn truncate(text: &str, max: usize) -> &str {

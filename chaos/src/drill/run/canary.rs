@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_millis(200);
 
 /// Creates one of the drills' own topics unless it exists, and waits until this client has its routes.
 pub(super) async fn ensure_topic(client: &Client, topic: &str, partitions: u32) -> Result<(), Error> {
-    let retention = Retention { age: Some(RETENTION), bytes: None, keys: Some(KEYS_MIN_FLOOR) };
+    let retention = Retention { age: Some(RETENTION), keys: Some(KEYS_MIN_FLOOR), ..Retention::default() };
     match client.admin().create_topic_with_retention(topic, partitions, retention).await {
         Err(refusal) if refusal.reason != Reason::AlreadyExists => return Err(refusal.into()),
         _ => {}

@@ -1,4 +1,4 @@
-//! The preview of a `topic alter` that deletes records or idempotency keys.
+//! The preview of a `topic alter` that deletes records, idempotency keys or trace history.
 //!
 //! The plan token guards against mistakes, not against an attacker: it is a hash that this client computes.
 
@@ -40,6 +40,8 @@ pub struct Loss {
     records: u64,
     /// Upper bound of the idempotency keys that are forgotten.
     keys: u64,
+    /// Whether a partition may have more trace history than the new size allows.
+    history: bool,
     /// Partitions that did not answer; all their reported records are counted.
     unanswered: usize,
 }
@@ -53,7 +55,8 @@ impl<'a> Change<'a> {
 
     /// `None` if the change deletes nothing, or if it is invalid and the observers will refuse it.
     pub async fn loss(&self, client: &Client, global: &GlobalArgs) -> Option<Loss> {
-        if self.after.validate().is_err() || (self.new_starts().is_empty() && !self.keeps_fewer_keys()) {
+        let keeps_less = !self.new_starts().is_empty() || self.keeps_fewer_keys() || self.keeps_less_history();
+        if self.after.validate().is_err() || !keeps_less {
             return None;
         }
         let limit = global.time_left().map_or(COUNT_TIMEOUT, |left| left.min(COUNT_TIMEOUT));
@@ -66,21 +69,29 @@ impl<'a> Change<'a> {
             total.stored += loss.stored;
             total.records += loss.records;
             total.keys += loss.keys;
+            total.history |= loss.history;
             total.unanswered += loss.unanswered;
         }
-        (total.records > 0 || total.keys > 0 || total.unanswered > 0).then_some(total)
+        (total.records > 0 || total.keys > 0 || total.history || total.unanswered > 0).then_some(total)
     }
 
     /// Where the log begins under each limit that the change tightens.
     fn new_starts(&self) -> Vec<StartAt> {
-        let age = self.after.age.filter(|age| self.before.age.is_none_or(|before| *age < before));
-        let bytes = self.after.bytes.filter(|bytes| self.before.bytes.is_none_or(|before| *bytes < before));
+        // Records that were kept for a consumer group may be beyond limits that do not change.
+        let ends_hold = self.before.until_consumed && !self.after.until_consumed;
+        let before = if ends_hold { Retention::default() } else { self.before };
+        let age = self.after.age.filter(|age| before.age.is_none_or(|before| *age < before));
+        let bytes = self.after.bytes.filter(|bytes| before.bytes.is_none_or(|before| *bytes < before));
         let by_age = age.map(|age| time_before(self.now + PLAN_MINUTES * MINUTE_MICROS, age));
         by_age.into_iter().chain(bytes.map(StartAt::LastBytes)).collect()
     }
 
     fn keeps_fewer_keys(&self) -> bool {
         self.after.key_window_limits().min < self.before.key_window_limits().min
+    }
+
+    fn keeps_less_history(&self) -> bool {
+        self.after.trace_history_bytes() < self.before.trace_history_bytes()
     }
 
     /// Upper bound for a partition that has had `ever` records, `recent` of them within the key window.
@@ -107,14 +118,16 @@ impl<'a> Change<'a> {
         // If retention has deleted the start of the key window, any older record may belong to it.
         let recent = if window_from > first { end.saturating_sub(window_from) } else { end };
         let keys = self.keys_forgotten(end, recent);
-        Some(Loss { stored: end.saturating_sub(first), records: kept_from - first, keys, unanswered: 0 })
+        let history = end > first && self.keeps_less_history();
+        Some(Loss { stored: end.saturating_sub(first), records: kept_from - first, keys, history, unanswered: 0 })
     }
 
     fn worst_case(&self, partition: &PartitionDescription) -> Loss {
         let end = partition.high_watermark;
         let stored = end.saturating_sub(partition.low_watermark);
         let records = if self.new_starts().is_empty() { 0 } else { stored };
-        Loss { stored, records, keys: self.keys_forgotten(end, end).max(self.keys_forgotten(end, 0)), unanswered: 1 }
+        let keys = self.keys_forgotten(end, end).max(self.keys_forgotten(end, 0));
+        Loss { stored, records, keys, history: self.keeps_less_history(), unanswered: 1 }
     }
 
     fn token(&self, minutes_ago: i64) -> String {
@@ -147,6 +160,7 @@ impl<'a> Change<'a> {
                 "records_stored": loss.stored,
                 "records_deleted": loss.records,
                 "keys_forgotten": loss.keys,
+                "trace_history_shortened": loss.history,
             }));
         } else {
             output.line(&format!("{name}: nothing was changed. The plan would do the following:"));
@@ -158,7 +172,7 @@ impl<'a> Change<'a> {
     }
 
     fn effect(&self, loss: &Loss) -> Vec<String> {
-        let Loss { stored, records, keys, unanswered } = *loss;
+        let Loss { stored, records, keys, history, unanswered } = *loss;
         let mut lines = vec![format!("Records are kept {} (now: {}).", self.after, self.before)];
         if records > 0 {
             let by_size = self.new_starts().iter().any(|start| matches!(start, StartAt::LastBytes(_)));
@@ -167,6 +181,18 @@ impl<'a> Change<'a> {
                  deleted segment by segment and cannot be restored.",
                 if by_size { "about " } else { "" },
                 plural(records, "record")
+            ));
+            if self.after.until_consumed {
+                lines.push("Each of them is deleted only once every consumer group has acknowledged it.".to_owned());
+            } else if self.before.until_consumed {
+                lines.push("They are deleted even if a consumer group has not acknowledged them.".to_owned());
+            }
+        }
+        if history {
+            lines.push(format!(
+                "Trace history: {} (now: {}). The oldest deliveries and acknowledgements beyond that are forgotten.",
+                self.after.describe_trace_history(),
+                self.before.describe_trace_history()
             ));
         }
         if keys > 0 {
@@ -189,7 +215,9 @@ impl<'a> Change<'a> {
             self.requested.age.map(|age| limit("retention-age", age.map(|age| format!("{}s", age.as_secs_f64()))));
         let bytes = self.requested.bytes.map(|bytes| limit("retention-bytes", bytes.map(|bytes| format!("{bytes}B"))));
         let keys = self.requested.keys.map(|keys| format!(" --keys {keys}"));
-        [age, bytes, keys].into_iter().flatten().collect()
+        let hold = self.requested.until_consumed.map(|hold| format!(" --retain-until-consumed={hold}"));
+        let history = self.requested.trace_bytes.map(|bytes| format!(" --trace-history {bytes}B"));
+        [age, bytes, keys, hold, history].into_iter().flatten().collect()
     }
 }
 
@@ -204,12 +232,13 @@ mod tests {
 
     fn topic(id: &'static str, minute: i64) -> TopicDescription {
         let partition = vec![PartitionDescription { as_of_us: minute * MINUTE_MICROS, ..Default::default() }];
-        TopicDescription { topic_id: id.into(), partition, keys_min: 1_000_000, ..Default::default() }
+        TopicDescription { topic_id: id.into(), partition, ..Default::default() }
     }
 
     #[test]
     fn a_token_is_valid_for_one_change_of_one_topic_for_ten_minutes() {
-        let days = |days: u64| RetentionChange::from_numbers(Some(days * 86_400_000), None, None);
+        let days =
+            |days: u64| RetentionChange { age: Some(Some(Duration::from_secs(days * 86_400))), ..Default::default() };
         let token = Change::new(&topic("a", 100), days(7)).token(0);
         let accepted = |topic, change| Change::new(&topic, change).check_token(&token).is_ok();
         assert!(accepted(topic("a", 110), days(7)));
@@ -219,9 +248,21 @@ mod tests {
     }
 
     #[test]
+    fn ending_the_hold_for_consumer_groups_counts_the_records_beyond_the_unchanged_limits() {
+        let held = Retention { bytes: Some(1 << 20), until_consumed: true, ..Retention::default() };
+        let topic = TopicDescription { settings: Some(held.into()), ..topic("a", 0) };
+        let hold = |hold| Change::new(&topic, RetentionChange { until_consumed: Some(hold), ..Default::default() });
+        assert!(hold(true).new_starts().is_empty());
+        assert!(matches!(hold(false).new_starts()[..], [StartAt::LastBytes(0x10_0000)]));
+        assert_eq!(hold(false).flags(), " --retain-until-consumed=false");
+        let effect = hold(false).effect(&Loss { stored: 9, records: 5, ..Loss::default() });
+        assert!(effect[2].contains("even if a consumer group has not acknowledged"), "{effect:?}");
+    }
+
+    #[test]
     fn a_smaller_key_window_counts_the_keys_that_no_longer_fit() {
         let topic = topic("a", 0);
-        let change = Change::new(&topic, RetentionChange::from_numbers(None, None, Some(10_000)));
+        let change = Change::new(&topic, RetentionChange { keys: Some(10_000), ..Default::default() });
         assert_eq!(change.keys_forgotten(50_000, 50_000), 0);
         assert_eq!(change.keys_forgotten(50_000, 0), 40_000);
         assert_eq!(change.keys_forgotten(150_000, 150_000), 50_000);

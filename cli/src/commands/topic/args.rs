@@ -5,14 +5,15 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::support::time::parse_age_limit;
-use crate::support::units::{parse_size_limit, Limit};
+use crate::support::units::{parse_size, parse_size_limit, Limit};
 
 #[derive(Debug, Subcommand)]
 pub enum TopicCommand {
     /// Create a topic
     #[command(after_help = "\
 Records are kept forever unless a limit is given. Only whole segments are deleted, so up to a
-quarter more than the limit is kept.
+quarter more than the limit is kept. With --retain-until-consumed, a consumer group that stops
+makes the topic grow beyond its limits, until the group resumes or is deleted.
 
 Idempotency keys are kept for 24 h, but no fewer than --keys and no more than ten times as many.
 The topic is refused if its keys would not fit on its nodes.
@@ -20,6 +21,7 @@ The topic is refused if its keys would not fit on its nodes.
 Examples:
   quorate topic create payments --partitions 3
   quorate topic create ticks --retention-age 7d --retention-bytes 10GiB
+  quorate topic create orders --retention-age 1h --retain-until-consumed
   quorate topic create instruments --partitions 1000 --keys 100000")]
     Create {
         /// Name: [namespace/]name
@@ -39,17 +41,18 @@ Examples:
         #[arg(long)]
         deleted: bool,
     },
-    /// Change a topic's retention or its idempotency key window; takes effect within seconds
+    /// Change a topic's retention, key window or trace history; takes effect within seconds
     #[command(after_help = "\
 Records beyond the new limits are deleted permanently. Settings that are not given stay unchanged.
-A change that would delete records or idempotency keys within 10 min is only previewed (exit code
-1). To apply it, repeat it with the --plan token that the preview prints.
+A change that would delete records, idempotency keys or trace history within 10 min is only
+previewed (exit code 1). To apply it, repeat it with the --plan token that the preview prints.
 Segments are deleted whole. An existing segment that exceeds a new size limit stays until that
 much newer data has been published.
 
 Examples:
   quorate topic alter ticks --retention-age 30d
-  quorate topic alter ticks --retention-bytes forever")]
+  quorate topic alter ticks --retention-bytes forever
+  quorate topic alter orders --retain-until-consumed=false --trace-history 8MiB")]
     Alter {
         /// Name: [namespace/]name
         topic: String,
@@ -100,4 +103,10 @@ pub struct RetentionArgs {
     /// Minimum number of idempotency keys that each partition keeps, regardless of their age [new topics: 1000000]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub keys: Option<u32>,
+    /// Let the age and size limits delete only records that every consumer group has acknowledged
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub retain_until_consumed: Option<bool>,
+    /// Size of each partition's delivery history for `quorate trace`; 0 for none, at most 8MiB [new topics: 1MiB]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    pub trace_history: Option<usize>,
 }

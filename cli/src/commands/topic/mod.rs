@@ -50,7 +50,7 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
                         &topic_after,
                         &format!("created {} with {}", topic_after.name, plural(topic_after.partitions, "partition")),
                     );
-                    print_key_window(output, &topic_after);
+                    print_settings(output, &topic_after);
                 }
             }
         }
@@ -70,7 +70,7 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
                 &topic_after,
                 &format!("{}: records are kept {}", topic_after.name, retention_of(&topic_after)),
             );
-            print_key_window(output, &topic_after);
+            print_settings(output, &topic_after);
         }
         TopicCommand::List { deleted } => list(&admin, deleted, global, output).await?,
         TopicCommand::Describe { topic } => {
@@ -111,6 +111,8 @@ fn retention_change(args: RetentionArgs) -> RetentionChange {
         age: args.retention_age.map(|bound| bound.0),
         bytes: args.retention_bytes.map(|bound| bound.0),
         keys: args.keys,
+        until_consumed: args.retain_until_consumed,
+        trace_bytes: args.trace_history.map(|bytes| bytes as u64),
     }
 }
 
@@ -122,7 +124,7 @@ struct KeyWindowCost {
 
 impl KeyWindowCost {
     fn of(topic: &TopicDescription) -> Self {
-        let KeyWindowLimits { min: least, max: most } = KeyWindowLimits::with_min(topic.keys_min);
+        let KeyWindowLimits { min: least, max: most } = retention_of(topic).key_window_limits();
         let mut held = BTreeMap::<&str, u64>::new();
         for replica in topic.partition.iter().flat_map(|partition| &partition.replicas) {
             *held.entry(&replica.node_name).or_default() += 1;
@@ -136,17 +138,22 @@ impl KeyWindowCost {
     }
 }
 
-/// Prints the size and the cost of the key window.
-fn print_key_window(output: &Output, topic: &TopicDescription) {
-    if output.json || output.quiet || topic.keys_min == 0 {
+/// Prints the settings other than the limits for records, and the cost of the key window.
+fn print_settings(output: &Output, topic: &TopicDescription) {
+    if output.json || output.quiet {
         return;
     }
     let (KeyWindowLimits { min: least, max: most }, cost) =
-        (KeyWindowLimits::with_min(topic.keys_min), KeyWindowCost::of(topic));
+        (retention_of(topic).key_window_limits(), KeyWindowCost::of(topic));
     let [disk, memory] = [cost.disk, cost.memory].map(|bytes| bytes.map(format_size).join(" to "));
     output.line(&format!("idempotency keys: kept for 24 h, {least} to {most} per partition;"));
     output.line(&format!("  {disk} of disk and {memory} of memory per node,"));
     output.line("  limited by the node's `node_keys_max`");
+    let retention = retention_of(topic);
+    output.line(&format!("trace history: {}", retention.describe_trace_history()));
+    if retention.until_consumed && retention.is_unlimited() {
+        output.line("--retain-until-consumed is set, but has no effect without an age or size limit");
+    }
 }
 
 fn print_result(output: &Output, topic: &TopicDescription, line: &str) {
@@ -212,18 +219,21 @@ fn id(topic: &TopicDescription) -> TopicId {
 }
 
 fn retention_of(topic: &TopicDescription) -> Retention {
-    Retention::from_numbers(topic.retention_age_ms, topic.retention_bytes, topic.keys_min)
+    Retention::from(topic.settings)
 }
 
 fn summary(topic: &TopicDescription) -> Value {
+    let retention = retention_of(topic);
     let mut value = json!({
         "topic": topic.name,
         "topic_id": id(topic).to_string(),
         "partitions": topic.partitions,
         "created_at_us": topic.created_at_us,
-        "retention_age_ms": (topic.retention_age_ms != 0).then_some(topic.retention_age_ms),
-        "retention_bytes": (topic.retention_bytes != 0).then_some(topic.retention_bytes),
-        "keys_min": topic.keys_min,
+        "retention_age_ms": retention.age.map(|age| age.as_millis() as u64),
+        "retention_bytes": retention.bytes,
+        "retain_until_consumed": retention.until_consumed,
+    "trace_history_bytes": retention.trace_history_bytes(),
+    "keys_min": retention.key_window_limits().min,
     });
     if topic.deleted_at_us != 0 {
         value["deleted_at_us"] = topic.deleted_at_us.into();
@@ -237,7 +247,7 @@ fn to_json(schema: &str, topic: &TopicDescription) -> Value {
     value["schema"] = schema.into();
     value["directory_version"] = topic.directory_version.into();
     let cost = KeyWindowCost::of(topic);
-    value["keys_max"] = KeyWindowLimits::with_min(topic.keys_min).max.into();
+    value["keys_max"] = retention_of(topic).key_window_limits().max.into();
     for (name, [least, most]) in [("keys_disk_bytes", cost.disk), ("keys_memory_bytes", cost.memory)] {
         value[name] = json!({ "min": least, "max": most });
     }
@@ -249,7 +259,7 @@ fn show(output: &Output, topic: &TopicDescription) {
     let (name, count) = (&topic.name, plural(topic.partitions, "partition"));
     output.line(&format!("{name}: {count}, created {}", format_timestamp(topic.created_at_us)));
     output.line(&format!("records are kept {}", retention_of(topic)));
-    print_key_window(output, topic);
+    print_settings(output, topic);
     let oldest = topic.partition.iter().filter(|p| p.oldest_record_us != 0).min_by_key(|p| p.oldest_record_us);
     if let Some(p) = oldest {
         let (when, offset) = (format_timestamp(p.oldest_record_us), p.low_watermark);

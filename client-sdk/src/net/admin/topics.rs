@@ -20,8 +20,7 @@ impl Admin {
         self.create_topic_with_retention(topic, partitions, Retention::default()).await
     }
 
-    /// Creates a topic with retention limits by age or size, or with a key window other than the default of a million
-    /// idempotency keys per partition.
+    /// Creates a topic with the given retention of records, of idempotency keys and of the delivery history.
     ///
     /// # Errors
     /// As [`Self::create_topic`]; `INVALID_ARGUMENT` if a limit is below one minute or 1 MiB, or if the nodes lack the
@@ -36,9 +35,7 @@ impl Admin {
             topic: full_name(topic)?,
             partitions,
             operation_id: new_operation_id(),
-            retention_age_ms: retention.age_ms(),
-            retention_bytes: retention.bytes_or_zero(),
-            keys_min: retention.keys_or_zero(),
+            settings: Some(retention.into()),
         };
         self.call(|channel| {
             let request = request.clone();
@@ -47,19 +44,15 @@ impl Admin {
         .await
     }
 
-    /// Changes a topic's retention limits or key window, without a restart. Records outside the new limits are
-    /// permanently deleted within seconds.
+    /// Changes a topic's retention, without a restart. Records outside the new limits are permanently deleted within
+    /// seconds.
     ///
     /// # Errors
     /// As [`Self::create_topic_with_retention`]; `UNKNOWN_TOPIC`.
     pub async fn alter_topic(&self, topic: &str, change: RetentionChange) -> Result<v1::TopicDescription, Refusal> {
-        // Send only the settings that change.
-        let bounds = change.apply_to(Retention::default());
         let request = v1::AlterTopicRequest {
             topic: full_name(topic)?,
-            retention_age_ms: change.age.map(|_| bounds.age_ms()),
-            retention_bytes: change.bytes.map(|_| bounds.bytes_or_zero()),
-            keys_min: change.keys,
+            settings: Some(change.into()),
             operation_id: new_operation_id(),
         };
         self.call(|channel| {

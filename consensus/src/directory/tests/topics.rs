@@ -79,21 +79,31 @@ fn key_minimums_are_limited_by_each_nodes_capacity() {
 fn altered_settings_reach_the_assignments_and_are_audited() {
     let (mut fixture, topic) = with_topic();
     assert!(fixture.0.assignments_for(NodeId(1)).replicas[0].retention.is_unlimited());
-    let change = RetentionChange { age: Some(Some(24 * HOUR)), bytes: None, keys: None };
+    let change = RetentionChange { age: Some(Some(24 * HOUR)), ..RetentionChange::default() };
     let before = fixture.0.topology_version();
     fixture
         .apply_topic_command(TopicCommand::Alter { topic, change, principal: OPERATOR.to_owned() })
         .expect("altered");
     assert!(fixture.0.topology_version() > before, "nodes get new assignments");
-    let change = RetentionChange { age: None, bytes: Some(Some(1 << 30)), keys: None };
+    let change = RetentionChange { bytes: Some(Some(1 << 30)), ..RetentionChange::default() };
     fixture
         .apply_topic_command(TopicCommand::Alter { topic, change, principal: OPERATOR.to_owned() })
         .expect("altered");
     let kept = fixture.0.assignments_for(NodeId(1)).replicas[0].retention;
-    assert_eq!(kept, Retention { age: Some(24 * HOUR), bytes: Some(1 << 30), keys: None });
+    assert_eq!(kept, Retention { age: Some(24 * HOUR), bytes: Some(1 << 30), ..Retention::default() });
     let record = fixture.0.audit().back().expect("audited");
     assert_eq!((record.operation.as_str(), record.principal.as_str()), ("topic alter", OPERATOR));
     assert!(record.effect.contains("1 GiB") && record.effect.contains("before: for 1 d"), "{}", record.effect);
+
+    let change = RetentionChange { until_consumed: Some(true), trace_bytes: Some(0), ..RetentionChange::default() };
+    fixture
+        .apply_topic_command(TopicCommand::Alter { topic, change, principal: OPERATOR.to_owned() })
+        .expect("altered");
+    let expected = Retention { until_consumed: true, trace_bytes: Some(0), ..kept };
+    assert_eq!(fixture.0.assignments_for(NodeId(1)).replicas[0].retention, expected);
+    let effect = &fixture.0.audit().back().expect("audited").effect;
+    let changed = "retain until consumed: true (before: false); trace history: off (before: 1 MiB per partition)";
+    assert!(effect.ends_with(changed), "{effect}");
 }
 
 #[test]

@@ -201,7 +201,7 @@ mod tests {
     }
 
     fn limits(age: Option<Duration>, bytes: Option<u64>) -> Retention {
-        Retention { age, bytes, keys: None }
+        Retention { age, bytes, ..Retention::default() }
     }
 
     #[test]

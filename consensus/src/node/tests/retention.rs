@@ -56,7 +56,7 @@ fn the_leader_trims_by_size_and_every_replica_applies_the_trim() {
     cluster.event(1, survey(now));
     cluster.settle();
     assert_eq!(low_watermarks(&cluster), [Offset::ZERO; 3], "retention is unlimited");
-    alter(&mut cluster, 2, Retention { age: None, bytes: Some(2_000), keys: None }, false);
+    alter(&mut cluster, 2, Retention { bytes: Some(2_000), ..Retention::default() }, false);
     cluster.event(2, survey(now));
     cluster.settle();
     assert_eq!(low_watermarks(&cluster), [Offset::ZERO; 3], "a follower trims nothing");
@@ -85,7 +85,7 @@ fn the_leader_trims_by_size_and_every_replica_applies_the_trim() {
 fn records_age_in_log_time() {
     let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..45);
-    alter(&mut cluster, 2, Retention { age: Some(HOUR), bytes: None, keys: None }, false);
+    alter(&mut cluster, 2, Retention { age: Some(HOUR), ..Retention::default() }, false);
     let now = time_of(&cluster);
     cluster.event(1, survey(LogTime(now.0 - 3_590_000_000)));
     cluster.settle();
@@ -123,7 +123,7 @@ fn the_key_window_size_is_logged_once_and_survives_failover() {
 fn a_clock_jump_deletes_nothing_and_is_logged_at_once() {
     let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..45);
-    alter(&mut cluster, 2, Retention { age: Some(HOUR), bytes: Some(1_000), keys: None }, false);
+    alter(&mut cluster, 2, Retention { age: Some(HOUR), bytes: Some(1_000), ..Retention::default() }, false);
     let now = time_of(&cluster);
     let jumped = LogTime(now.0 + 25 * 3_600_000_000);
     let ack = SessionDown::HeartbeatAck {
@@ -232,7 +232,7 @@ fn expiry_restarts_for_a_partition_that_missed_a_jump_and_its_acceptance() {
         let accepted = cluster.cluster_time();
         cluster.clock_offset_us += minutes_later * 60_000_000;
         (1..=3).for_each(|id| cluster.restart(id));
-        alter(&mut cluster, 2, Retention { age: Some(HOUR * 24), bytes: None, keys: None }, false);
+        alter(&mut cluster, 2, Retention { age: Some(HOUR * 24), ..Retention::default() }, false);
         acknowledge_clock_jump(&mut cluster, accepted, accepted);
         cluster.advance(1_600);
         cluster.elect(1);
@@ -294,7 +294,7 @@ fn a_topic_created_during_a_clock_jump_starts_with_steady_time() {
 fn a_deleted_topic_keeps_its_replicas_but_refuses_clients_until_restored() {
     let mut cluster = Cluster::with_leader();
     publish(&mut cluster, 0..45);
-    let bound = Retention { age: None, bytes: Some(1_000), keys: None };
+    let bound = Retention { bytes: Some(1_000), ..Retention::default() };
     alter(&mut cluster, 2, bound, true);
     let ticket = cluster.publish(1, batch(0, 45, 1));
     let refusal = cluster.refusal(1, ticket);

@@ -26,11 +26,15 @@ impl<P: Policy> World<P> {
     /// Returns the retention settings of the run's topic.
     pub(crate) fn retention(&self) -> Retention {
         match self.mode {
-            Mode::Generic => Retention { age: None, bytes: Some(GENERIC_RETENTION_BYTES), keys: Some(GENERIC_KEYS) },
-            Mode::Failovers => {
-                Retention { age: None, bytes: Some(FAILOVER_RETENTION_BYTES), keys: Some(FAILOVER_KEYS) }
+            Mode::Generic => {
+                Retention { bytes: Some(GENERIC_RETENTION_BYTES), keys: Some(GENERIC_KEYS), ..Retention::default() }
             }
-            Mode::ClockJump | Mode::Suspend => Retention { age: Some(HALF_A_DAY), bytes: None, keys: Some(FEW_KEYS) },
+            Mode::Failovers => {
+                Retention { bytes: Some(FAILOVER_RETENTION_BYTES), keys: Some(FAILOVER_KEYS), ..Retention::default() }
+            }
+            Mode::ClockJump | Mode::Suspend => {
+                Retention { age: Some(HALF_A_DAY), keys: Some(FEW_KEYS), ..Retention::default() }
+            }
             _ => Retention::default(),
         }
     }
