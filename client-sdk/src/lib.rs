@@ -23,6 +23,8 @@ pub use crate::net::{
     Admin, Client, ClientBuilder, ConnectError, Consumer, ConsumerBuilder, ConsumerRecord, DeliveryFuture, KeyLookup,
     LastCommitted, Outage, Producer, ProducerBuilder, ResumePoint, SendError, StartAt, TrySendError, Unresolved,
 };
+#[cfg(feature = "net")]
+pub use crate::net::{GroupPartition, GroupResetReport, GroupStatus, OffsetChange, PartitionProgress, ResetTarget};
 pub use quorate_proto::batch::Codec;
 pub use quorate_proto::control::{Retention, RetentionChange};
 pub use quorate_proto::ids::{ClusterId, NodeId, Offset, PartitionNo, Term, TopicId};

@@ -18,6 +18,8 @@ mod tests;
 mod transport;
 
 pub use admin::cluster::Admin;
+pub use admin::group_reset::{GroupResetReport, OffsetChange, ResetTarget};
+pub use admin::groups::{GroupPartition, GroupStatus, PartitionProgress};
 pub use client::{Client, ClientBuilder, ConnectError};
 pub use consumer::outage::Outage;
 pub use consumer::stream::{Consumer, ConsumerBuilder, ConsumerRecord};

@@ -38,8 +38,8 @@ pub(crate) fn new_operation_id() -> Bytes {
 /// may still have been applied.
 #[derive(Clone, Debug)]
 pub struct Admin {
-    context: Arc<ClientContext>,
-    call_timeout: Duration,
+    pub(super) context: Arc<ClientContext>,
+    pub(super) call_timeout: Duration,
 }
 
 impl Admin {

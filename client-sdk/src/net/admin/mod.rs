@@ -1,6 +1,9 @@
 //! Administration calls to the observers: `cluster` has the handle, its retries and the cluster-wide calls; `topics`
-//! has the topic calls; `topic_wait` waits for the routes of a topic.
+//! has the topic calls; `topic_wait` waits for the routes of a topic. `groups`, `group_reset` and `dead_letters` manage
+//! consumer groups, and also call the partition leaders.
 
 pub(super) mod cluster;
+pub(super) mod group_reset;
+pub(super) mod groups;
 mod topic_wait;
 mod topics;

@@ -226,10 +226,19 @@ impl LeaderClient {
         F: Fn(LogClient<Channel>, v1::Partition) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
+        self.call_on(timeout, move |channel, partition| call(log(channel), partition)).await
+    }
+
+    /// Like [`Self::call`], for any service of the leader.
+    pub(crate) async fn call_on<T, F, Fut>(&mut self, timeout: Duration, call: F) -> Result<T, CallError>
+    where
+        F: Fn(Channel, v1::Partition) -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
         let ask = async {
             loop {
                 let leader = self.leader().await.map_err(CallError::Refused)?;
-                let attempt = call(log(leader.channel), self.wire_partition());
+                let attempt = call(leader.channel, self.wire_partition());
                 let response = tokio::select! {
                     response = attempt => response,
                     () = self.route_changed() => continue,

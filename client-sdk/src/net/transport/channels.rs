@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_proto::v1::log_client::LogClient;
+use quorate_proto::v1::offsets_client::OffsetsClient;
 use tonic::transport::{Channel, Endpoint};
 
 /// Send a keep-alive ping after this much silence.
@@ -67,4 +68,9 @@ impl Channels {
 /// Wraps a connection in a client for the Log service.
 pub(crate) fn log(channel: Channel) -> LogClient<Channel> {
     LogClient::new(channel).max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX)
+}
+
+/// Wraps a connection in a client for the Offsets service.
+pub(crate) fn offsets(channel: Channel) -> OffsetsClient<Channel> {
+    OffsetsClient::new(channel).max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX)
 }

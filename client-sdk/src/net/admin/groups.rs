@@ -1,0 +1,314 @@
+//! [`Admin`] calls that list, describe and delete consumer groups.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt};
+use quorate_proto::groups::{GroupName, OffsetSet};
+use quorate_proto::ids::{GroupEpoch, Offset, PartitionNo, TopicId};
+use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::time::LogTime;
+use quorate_proto::v1;
+use quorate_proto::v1::groups_client::GroupsClient;
+use tonic::transport::Channel;
+
+use super::cluster::{new_operation_id, Admin};
+use crate::core::routes::TopicRoutes;
+use crate::net::routing::leader_client::{CallError, LeaderClient};
+use crate::net::transport::channels::{offsets, MESSAGE_MAX};
+
+/// Maximum number of concurrent requests of one call.
+const CONCURRENCY: usize = 128;
+/// A description waits this long for a partition, which is longer than a failover takes.
+const PARTITION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A consumer group's members and progress.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GroupStatus {
+    /// The group's state, members and topics, according to the observers.
+    pub description: v1::GroupDescription,
+    /// All partitions of the group's topics, ordered by topic and partition.
+    pub partitions: Vec<GroupPartition>,
+}
+
+impl GroupStatus {
+    /// Returns the number of unacknowledged records in all partitions.
+    ///
+    /// # Errors
+    /// The failure of the first partition that did not respond.
+    pub fn lag(&self) -> Result<u64, Refusal> {
+        self.partitions.iter().map(|partition| Ok(partition.progress.as_ref().map_err(Refusal::clone)?.lag)).sum()
+    }
+}
+
+/// One partition that a group consumes.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GroupPartition {
+    /// The topic, as `namespace/name`.
+    pub topic: String,
+    /// The partition.
+    pub partition: PartitionNo,
+    /// The group's progress, or why the partition's leader did not report it.
+    pub progress: Result<PartitionProgress, Refusal>,
+}
+
+/// What a group has done in one partition (protocol G2).
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PartitionProgress {
+    /// The committed offset: all earlier records are acknowledged. `None` if the group has no offset here.
+    pub offset: Option<Offset>,
+    /// The application's own string, stored with the offset.
+    pub metadata: String,
+    /// The first offset that retention has not deleted.
+    pub low_watermark: Offset,
+    /// The offset after the last committed record.
+    pub high_watermark: Offset,
+    /// The number of unacknowledged records. Without an offset, all retained records count.
+    pub lag: u64,
+    /// The age of the oldest unacknowledged record that is retained. `None` if there is none, or it could not be read.
+    pub lag_age: Option<Duration>,
+    /// The name of the member whose claim is active.
+    pub owner: Option<String>,
+    /// The fencing epoch of the latest claim (protocol G1).
+    pub epoch: GroupEpoch,
+    /// Acknowledged records above `offset`.
+    pub acked: OffsetSet,
+    /// Unacknowledged records that have failed, in order.
+    pub retries: Vec<v1::Retry>,
+    /// Records that were dead-lettered and wait to be delivered again, in order.
+    pub requeued: Vec<Offset>,
+    /// Cluster time of the response.
+    pub as_of: LogTime,
+}
+
+impl PartitionProgress {
+    /// Whether retention has deleted records at or after the committed offset.
+    #[must_use]
+    pub fn is_trimmed(&self) -> bool {
+        self.offset.is_some_and(|offset| offset < self.low_watermark)
+    }
+
+    /// Returns the retained records that the group has not acknowledged.
+    #[must_use]
+    pub fn unacked(&self) -> OffsetSet {
+        let mut unacked = OffsetSet::default();
+        let start = self.offset.unwrap_or_default();
+        self.acked.missing_in(start..self.high_watermark).into_iter().for_each(|range| unacked.insert_range(range));
+        self.requeued.iter().for_each(|offset| unacked.insert(*offset));
+        unacked.remove_range(Offset::ZERO..self.low_watermark);
+        unacked
+    }
+}
+
+impl From<v1::DescribeOffsetsResponse> for PartitionProgress {
+    fn from(response: v1::DescribeOffsetsResponse) -> Self {
+        let progress = response.progress.unwrap_or_default();
+        let as_of = LogTime(response.as_of_us);
+        Self {
+            offset: progress.offset.map(Offset),
+            metadata: progress.metadata,
+            low_watermark: Offset(response.low_watermark),
+            high_watermark: Offset(response.high_watermark),
+            lag: response.lag,
+            lag_age: (response.oldest_unacked_us != 0).then(|| as_of.since(LogTime(response.oldest_unacked_us))),
+            owner: Some(response.member).filter(|member| !member.is_empty()),
+            epoch: GroupEpoch(response.epoch),
+            acked: OffsetSet::from_wire(&progress.acked),
+            retries: progress.retries,
+            requeued: progress.requeued.into_iter().map(Offset).collect(),
+            as_of,
+        }
+    }
+}
+
+impl Admin {
+    /// Lists all consumer groups, ordered by name.
+    ///
+    /// # Errors
+    /// As [`Self::create_topic`].
+    pub async fn list_groups(&self) -> Result<Vec<v1::GroupSummary>, Refusal> {
+        let list = |channel| async move { groups(channel).list_groups(v1::ListGroupsRequest {}).await };
+        Ok(self.call(list).await?.groups)
+    }
+
+    /// Describes a group's members, and its progress in every partition. A partition that does not respond within 3 s
+    /// does not fail the call: see [`GroupPartition::progress`]. The progress reflects the latest reset (protocol G3).
+    ///
+    /// # Errors
+    /// As [`Self::create_topic`]; `UNKNOWN_GROUP`; `INVALID_ARGUMENT` for an invalid name.
+    pub async fn describe_group(&self, group: &str) -> Result<GroupStatus, Refusal> {
+        let description = self.group_description(&group.parse()?).await?;
+        Ok(self.with_progress(vec![description]).await?.remove(0))
+    }
+
+    /// Like [`Self::describe_group`], for all groups, ordered by name.
+    ///
+    /// # Errors
+    /// As [`Self::create_topic`].
+    pub async fn describe_groups(&self) -> Result<Vec<GroupStatus>, Refusal> {
+        let describe = |summary: v1::GroupSummary| async move { self.find_group(&summary.name.parse()?).await };
+        let found = concurrently(self.list_groups().await?.into_iter().map(describe).collect()).await;
+        self.with_progress(found.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?).await
+    }
+
+    /// Returns the number of records that a group has not acknowledged, in all its topics.
+    ///
+    /// # Errors
+    /// As [`Self::describe_group`]; the failure of a partition that did not respond.
+    pub async fn group_lag(&self, group: &str) -> Result<u64, Refusal> {
+        self.describe_group(group).await?.lag()
+    }
+
+    /// Deletes a group and its offsets, atomically (protocol G3). Its dead-letter topic is kept. Returns the group as
+    /// it was just before.
+    ///
+    /// # Errors
+    /// As [`Self::describe_group`]; `GROUP_ACTIVE` while the group has members.
+    pub async fn delete_group(&self, group: &str) -> Result<GroupStatus, Refusal> {
+        let before = self.describe_group(group).await?;
+        let request = v1::DeleteGroupRequest { group: group.to_owned(), operation_id: new_operation_id() };
+        self.call(|channel| {
+            let request = request.clone();
+            async move { groups(channel).delete_group(request).await }
+        })
+        .await?;
+        Ok(before)
+    }
+
+    pub(super) async fn group_description(&self, group: &GroupName) -> Result<v1::GroupDescription, Refusal> {
+        self.call(|channel| {
+            let request = v1::DescribeGroupRequest { group: group.to_string() };
+            async move { groups(channel).describe_group(request).await }
+        })
+        .await
+    }
+
+    /// Like [`Self::group_description`], but a missing group is not an error.
+    pub(super) async fn find_group(&self, group: &GroupName) -> Result<Option<v1::GroupDescription>, Refusal> {
+        match self.group_description(group).await {
+            Err(refusal) if refusal.reason == Reason::UnknownGroup => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Adds the progress in all partitions to each description.
+    pub(super) async fn with_progress(&self, groups: Vec<v1::GroupDescription>) -> Result<Vec<GroupStatus>, Refusal> {
+        let mut topics = BTreeMap::<(&str, TopicId), Vec<Subscription<'_>>>::new();
+        for (index, group) in groups.iter().enumerate() {
+            for topic in &group.topics {
+                let id = TopicId::from_slice(&topic.topic_id).unwrap_or_default();
+                let subscription = Subscription { index, group: &group.name, reset_epoch: topic.reset_epoch };
+                topics.entry((&topic.topic, id)).or_default().push(subscription);
+            }
+        }
+        let mut reads = Vec::new();
+        for ((name, id), subscriptions) in &topics {
+            let routes = match self.topic_routes(name, *id).await {
+                // The topic was deleted after the groups were described.
+                Err(refusal) if matches!(refusal.reason, Reason::UnknownTopic | Reason::StaleIncarnation) => continue,
+                result => result?,
+            };
+            for partition in routes.partitions.keys() {
+                reads.push(self.read_partition(name, self.leader_client(&routes, *partition)?, subscriptions));
+            }
+        }
+        let mut partitions = vec![Vec::new(); groups.len()];
+        for (index, partition) in concurrently(reads).await.into_iter().flatten() {
+            partitions[index].push(partition);
+        }
+        let status = |(description, partitions)| GroupStatus { description, partitions };
+        Ok(groups.into_iter().zip(partitions).map(status).collect())
+    }
+
+    /// Reads the progress of several groups from one partition. An outage costs one timeout, not one for each group.
+    async fn read_partition(
+        &self,
+        topic: &str,
+        mut leader: LeaderClient,
+        subscriptions: &[Subscription<'_>],
+    ) -> Vec<(usize, GroupPartition)> {
+        let timeout = self.call_timeout.min(PARTITION_TIMEOUT);
+        let mut outage: Option<Refusal> = None;
+        let mut read = Vec::new();
+        for Subscription { index, group, reset_epoch } in subscriptions {
+            let progress = match &outage {
+                Some(refusal) => Err(refusal.clone()),
+                None => read_progress(&mut leader, group, *reset_epoch, timeout).await,
+            };
+            // BUSY can concern one group alone, whose reset is not applied yet.
+            outage = progress.as_ref().err().filter(|refusal| refusal.reason != Reason::Busy).cloned();
+            read.push((*index, GroupPartition { topic: topic.to_owned(), partition: leader.partition, progress }));
+        }
+        read
+    }
+
+    /// Returns the routes of one incarnation of a topic.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC` if it was deleted, or `STALE_INCARNATION` if it was also re-created.
+    pub(super) async fn topic_routes(&self, name: &str, id: TopicId) -> Result<Arc<TopicRoutes>, Refusal> {
+        if let Some(routes) = self.context.table().topics.get(&id) {
+            return Ok(Arc::clone(routes));
+        }
+        if TopicId::from_slice(&self.describe_topic(name).await?.topic_id) != Some(id) {
+            let action = "see `quorate topic list --deleted`; the new topic does not contain the old records";
+            return Err(Refusal::new(Reason::StaleIncarnation, "the topic was deleted and re-created", name, action));
+        }
+        let mut routes = self.context.routes.clone();
+        let pushed = async {
+            routes.wait_for(|state| state.table.topics.contains_key(&id)).await.ok()?.table.topics.get(&id).cloned()
+        };
+        let found = tokio::time::timeout(self.call_timeout, pushed).await.ok().flatten();
+        found.ok_or_else(|| Refusal::new(Reason::Deadline, "the topic's routes did not arrive", name, "try again"))
+    }
+
+    pub(super) fn leader_client(
+        &self,
+        routes: &Arc<TopicRoutes>,
+        partition: PartitionNo,
+    ) -> Result<LeaderClient, Refusal> {
+        LeaderClient::new(Arc::clone(&self.context), routes, partition)
+    }
+}
+
+/// A group that consumes a topic.
+struct Subscription<'a> {
+    /// The group's position among those that are described.
+    index: usize,
+    group: &'a str,
+    reset_epoch: u64,
+}
+
+/// Reads a group's progress, once the partition has applied the reset with this epoch.
+pub(super) async fn read_progress(
+    leader: &mut LeaderClient,
+    group: &str,
+    reset_epoch: u64,
+    timeout: Duration,
+) -> Result<PartitionProgress, Refusal> {
+    let cluster_id = leader.cluster_id();
+    let response = leader.call_on(timeout, |channel, partition| {
+        let request = v1::DescribeOffsetsRequest {
+            partition: Some(partition),
+            group: group.to_owned(),
+            reset_epoch,
+            cluster_id: cluster_id.clone(),
+        };
+        async move { offsets(channel).describe_offsets(request).await }
+    });
+    response.await.map(PartitionProgress::from).map_err(CallError::refusal)
+}
+
+/// Runs at most [`CONCURRENCY`] calls at a time, and returns their results in order. A slow call holds only its own slot.
+pub(super) async fn concurrently<F: Future>(calls: Vec<F>) -> Vec<F::Output> {
+    let numbered: Vec<_> =
+        calls.into_iter().enumerate().map(|(index, call)| async move { (index, call.await) }).collect();
+    let results: BTreeMap<_, _> = stream::iter(numbered).buffer_unordered(CONCURRENCY).collect().await;
+    results.into_values().collect()
+}
+
+pub(super) fn groups(channel: Channel) -> GroupsClient<Channel> {
+    GroupsClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
+}
