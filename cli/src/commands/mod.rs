@@ -2,6 +2,7 @@
 //!
 //! - Processes: `server`, `observer`, `config`. `quorate dev` is in [`crate::dev`].
 //! - Records: `produce`, `consume`, `outcome` (which also has `resolve`).
+//! - Consumer groups: `group`, `dlq`.
 //! - Administration: `topic`, `partition`, `node`, `leader`, `replica`, `task`, `cluster`, `audit`.
 //! - Diagnosis and testing: `why`, `slo`, `verify`, `chaos`, `bench`.
 
@@ -11,6 +12,7 @@ mod chaos;
 mod cluster;
 mod config;
 mod consume;
+mod group;
 mod leader;
 mod node;
 pub mod observer;
@@ -92,6 +94,9 @@ enum Command {
     Produce(produce::args::ProduceArgs),
     /// Print the records of a topic
     Consume(consume::args::ConsumeArgs),
+    /// Inspect, reset and delete consumer groups
+    #[command(subcommand)]
+    Group(group::args::GroupCommand),
     /// Look up whether a record was committed, by its idempotency key
     #[command(after_help = outcome::OUTCOME_HELP)]
     Outcome(outcome::KeyArgs),
@@ -156,6 +161,7 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
         Command::Audit(audit::AuditCommand::Show) => block_on(audit::show(global, output)),
         Command::Produce(args) => block_on(produce::run(args, global, output)),
         Command::Consume(args) => block_on(consume::run(args, global, output)),
+        Command::Group(command) => block_on(group::run(command, global, output)),
         Command::Outcome(args) => block_on(outcome::outcome(args, global, output)),
         Command::Resolve(args) => block_on(outcome::resolve(args, global, output)),
         Command::Cluster(command) => block_on(cluster::run(command, global, output)),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_chaos::cluster::layout::PortLayout;
-use quorate_client::Client;
+use quorate_client::{Admin, Client, Refusal};
 
 use crate::support::error::{print_stderr, CliError};
 use crate::support::options::GlobalArgs;
@@ -55,5 +55,27 @@ pub async fn with_timeout<T>(
         Ok(result) => result,
         Err(_) => Err(CliError::deadline(format!("{what}: no answer within {limit:?}; it may have been applied"))
             .with_unknown_outcome()),
+    }
+}
+
+/// Connects for a command that makes several admin calls. Each gets a third of `--timeout`, so that the command can
+/// still report a partition that does not respond.
+pub async fn admin(global: &GlobalArgs) -> Result<Admin, CliError> {
+    let admin = client(global).await?.admin();
+    Ok(match global.time_left() {
+        Some(left) => admin.timeout(left / 3),
+        None => admin,
+    })
+}
+
+/// Like [`with_timeout`], for work whose steps have their own timeouts. Without `--timeout`, it has no overall limit.
+pub async fn within_timeout<T>(
+    global: &GlobalArgs,
+    what: &str,
+    work: impl std::future::Future<Output = Result<T, Refusal>>,
+) -> Result<T, CliError> {
+    match global.timeout {
+        Some(_) => with_timeout(global, what, async { Ok(work.await?) }).await,
+        None => Ok(work.await?),
     }
 }

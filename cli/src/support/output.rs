@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
+use std::ops::Range;
 use std::sync::OnceLock;
 
 use comfy_table::{presets, CellAlignment, ColumnConstraint, ContentArrangement, Table};
@@ -91,6 +92,64 @@ impl Output {
     /// Prints a borderless table, as wide as the terminal but at least 80 columns. `right` lists the right-aligned
     /// columns.
     pub fn table(&self, header: &[&str], rows: Vec<Vec<String>>, right: &[usize]) {
+        let mut text = Text::default();
+        text.table(header, rows, right);
+        self.line(&text.to_string());
+    }
+
+    /// Prints a result as JSON or as text, whichever the user chose.
+    pub fn result(&self, json: impl FnOnce() -> serde_json::Value, text: impl FnOnce() -> Text) {
+        if self.json {
+            self.json(&json());
+        } else {
+            self.line(&text().to_string());
+        }
+    }
+}
+
+/// Lines for people, wrapped at 80 columns. The caller must [`escape`] untrusted text.
+#[derive(Debug, Default)]
+pub struct Text(Vec<String>);
+
+impl Text {
+    /// Adds a line, and indents its continuation.
+    pub fn line(&mut self, text: &str) {
+        if text.chars().count() <= TEXT_WIDTH {
+            self.verbatim(text.to_owned());
+        } else {
+            self.wrapped("", "  ", text);
+        }
+    }
+
+    /// Adds a list item.
+    pub fn item(&mut self, text: &str) {
+        self.wrapped("  ", "    ", text);
+    }
+
+    /// Adds a value after its label.
+    pub fn field(&mut self, label: &str, text: &str) {
+        const WIDTH: usize = 17;
+        self.wrapped(&format!("  {label:<WIDTH$}"), &" ".repeat(WIDTH + 2), text);
+    }
+
+    /// Adds a line that is not wrapped.
+    pub fn verbatim(&mut self, line: String) {
+        self.0.push(line);
+    }
+
+    fn wrapped(&mut self, first: &str, rest: &str, text: &str) {
+        let width = TEXT_WIDTH - rest.len();
+        let mut indents = std::iter::once(first).chain(std::iter::repeat(rest));
+        for line in wrap_words(text, width) {
+            // Only a single word can be too long.
+            for part in line.chars().collect::<Vec<_>>().chunks(width) {
+                self.0.push(indents.next().unwrap_or(rest).chars().chain(part.iter().copied()).collect());
+            }
+        }
+    }
+
+    /// Adds a table, as [`Output::table`] prints it.
+    pub fn table(&mut self, header: &[&str], rows: Vec<Vec<String>>, right: &[usize]) {
         let mut table = Table::new();
         table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
         table.set_width(width());
@@ -111,10 +170,54 @@ impl Output {
                 column.set_cell_alignment(CellAlignment::Right);
             }
         }
-        for line in table.lines() {
-            self.line(line.trim_end());
+        self.0.extend(table.lines().map(|line| line.trim_end().to_owned()));
+    }
+}
+
+impl std::fmt::Display for Text {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0.join("\n"))
+    }
+}
+
+/// Makes untrusted text safe for a terminal: escapes control characters, line separators and changes of direction.
+pub fn escape(text: &str) -> String {
+    let mut escaped = String::new();
+    for c in text.chars() {
+        if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            escaped.extend(c.escape_default());
+        } else {
+            escaped.push(c);
         }
     }
+    escaped
+}
+
+/// Shortens text to `width` characters. It keeps both ends, because similar names often differ only in their suffix.
+pub fn shorten(text: &str, width: usize) -> String {
+    let chars: Vec<char> = text.chars().collect();
+    if chars.len() <= width {
+        return text.to_owned();
+    }
+    let tail = (width - 1) / 2;
+    chars[..width - 1 - tail].iter().chain(&['…']).chain(&chars[chars.len() - tail..]).collect()
+}
+
+/// Formats ascending half-open ranges as `0-2, 5`, or as `-` if there are none. Adjacent ranges are merged.
+pub fn number_ranges(ranges: impl IntoIterator<Item = Range<u64>>) -> String {
+    let mut merged: Vec<Range<u64>> = Vec::new();
+    for range in ranges {
+        match merged.last_mut() {
+            Some(last) if last.end == range.start => last.end = range.end,
+            _ => merged.push(range),
+        }
+    }
+    let format =
+        |Range { start, end }| if start + 1 == end { format!("{start}") } else { format!("{start}-{}", end - 1) };
+    if merged.is_empty() {
+        return "-".to_owned();
+    }
+    merged.into_iter().map(format).collect::<Vec<_>>().join(", ")
 }
 
 /// A count with its noun: `1 partition`, `3 partitions`. The noun must form its plural with `s`.
@@ -161,6 +264,18 @@ mod tests {
     #[test]
     fn only_a_count_of_one_is_singular() {
         assert_eq!([0, 1, 11].map(|count| plural(count, "row")), ["0 rows", "1 row", "11 rows"]);
+    }
+
+    #[test]
+    fn escaping_keeps_printable_text_and_nothing_else() {
+        assert_eq!(escape("Zürich \"हिन्दी\""), "Zürich \"हिन्दी\"");
+        assert_eq!(escape("a\n\x1b[2J\u{9b}\u{202e}"), r"a\n\u{1b}[2J\u{9b}\u{202e}");
+    }
+
+    #[test]
+    fn long_names_keep_both_ends_and_adjacent_numbers_form_ranges() {
+        assert_eq!([shorten("worker-1", 8), shorten("worker-12", 6)], ["worker-1", "wor…12"]);
+        assert_eq!([number_ranges([0..1, 1..3, 5..6]), number_ranges([])], ["0-2, 5", "-"]);
     }
 
     #[test]

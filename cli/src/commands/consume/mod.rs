@@ -1,8 +1,8 @@
 //! `quorate consume`: prints records to standard output. It joins no group and commits no offsets.
 
 pub mod args;
-mod position;
-mod print;
+pub mod position;
+pub mod print;
 mod range;
 
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use quorate_client::{LogTime, Offset};
+use quorate_client::{LogTime, Offset, StartAt};
 
 use crate::support::time::{now_micros, parse_time_relative};
 
@@ -14,6 +14,19 @@ pub enum Position {
     BeforeEnd(u64),
     Offset(Offset),
     Time(LogTime),
+}
+
+impl Position {
+    /// The same position for the SDK, which cannot count records back from the end.
+    pub fn start_at(self) -> Option<StartAt> {
+        match self {
+            Self::Earliest => Some(StartAt::Earliest),
+            Self::BeforeEnd(0) => Some(StartAt::Latest),
+            Self::BeforeEnd(_) => None,
+            Self::Offset(offset) => Some(StartAt::Offset(offset)),
+            Self::Time(time) => Some(StartAt::Time(time)),
+        }
+    }
 }
 
 impl FromStr for Position {

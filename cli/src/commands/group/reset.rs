@@ -1,0 +1,122 @@
+//! Text and JSON of `group reset` and `group undo`.
+
+use quorate_client::{GroupResetReport, Offset, OffsetChange};
+use quorate_proto::names::TopicName;
+use serde_json::{json, Value};
+
+use super::status::offset;
+use crate::support::output::{escape, number_ranges, plural, Text};
+
+/// The command that was given.
+pub enum Change<'a> {
+    Reset { to: &'a str, partitions: &'a [u32] },
+    Undo,
+}
+
+impl Change<'_> {
+    pub fn lines(&self, group: &str, report: &GroupResetReport) -> Text {
+        let mut text = Text::default();
+        let (topic, target) = (&report.topic, escape(&report.target));
+        let is_undo = matches!(self, Self::Undo);
+        if report.plan.is_some() {
+            text.line(&format!("{group}: nothing was changed. The plan would do the following:"));
+            if report.creates_group {
+                text.item(&format!("create group {group}, which does not exist"));
+            }
+            text.item(&format!("{} {topic} to {target}", if is_undo { "undo the reset of" } else { "reset" }));
+        } else {
+            let verb = if is_undo { "Undid the reset of" } else { "Reset" };
+            text.line(&format!("{verb} {group} in {topic} to {target}; see `quorate audit show`."));
+        }
+        let row = |change: &OffsetChange| {
+            let (redelivered, skipped) = (change.redelivered.to_string(), change.skipped.to_string());
+            vec![change.partition.get().to_string(), offset(change.before), offset(change.after), redelivered, skipped]
+        };
+        let header = ["partition", "before", "after", "redelivered", "skipped"];
+        text.table(&header, report.partitions.iter().map(row).collect(), &[0, 1, 2, 3, 4]);
+        self.effect(&mut text, report);
+        // The commands are not wrapped, so that they can be copied.
+        let short_topic = topic.parse::<TopicName>().map_or_else(|_| topic.clone(), |name| name.short());
+        if let Some(plan) = &report.plan {
+            text.line(&format!("plan {plan}, valid 10 min. To execute it:"));
+            text.verbatim(format!("  {} --plan {plan}", self.command(group, &short_topic)));
+        } else if !is_undo {
+            text.line("To reverse it:");
+            text.verbatim(format!("  {}", Self::Undo.command(group, &short_topic)));
+        }
+        text
+    }
+
+    /// Explains the table.
+    fn effect(&self, text: &mut Text, report: &GroupResetReport) {
+        let (redelivered, skipped) = totals(report);
+        let (redelivered, verb) = (plural(redelivered, "record"), if report.plan.is_some() { "would" } else { "will" });
+        let partitions = |select: &dyn Fn(&OffsetChange) -> bool| {
+            let selected: Vec<_> = report.partitions.iter().filter(|change| select(change)).collect();
+            let numbers = selected.iter().map(|change| u64::from(change.partition.get()));
+            let noun = if selected.len() == 1 { "partition" } else { "partitions" };
+            (!selected.is_empty()).then(|| format!("{noun} {}", number_ranges(numbers.map(|n| n..n + 1))))
+        };
+        if let Self::Undo = self {
+            text.line(&format!("At most {redelivered} {verb} be redelivered, and at least {skipped} skipped."));
+            text.line("Records that were acknowledged before the reset stay acknowledged.");
+        } else {
+            text.line(&format!("{redelivered} {verb} be redelivered, and {skipped} skipped."));
+            if let Some(kept) = partitions(&|change| change.before == change.after && change.redelivered > 0) {
+                text.line(&format!(
+                    "Where the offset stays ({kept}), the acknowledgements above it are dropped, so those \
+                     records are redelivered too."
+                ));
+            }
+        }
+        if let Some(unset) = partitions(&|change| change.after.is_none()) {
+            text.line(&format!("Without an offset ({unset}), the next consumer's start position applies."));
+        }
+        if let Some(pending) = partitions(&|change| report.pending.contains(&change.partition)) {
+            text.line(&format!(
+                "Not confirmed yet: {pending}. A partition applies the change before it serves the group again."
+            ));
+        }
+    }
+
+    fn command(&self, group: &str, topic: &str) -> String {
+        let Self::Reset { to, partitions } = self else { return format!("quorate group undo {group} --topic {topic}") };
+        let to = shlex::try_quote(to).unwrap_or_default();
+        let numbers: Vec<String> = partitions.iter().map(u32::to_string).collect();
+        let flag = if numbers.is_empty() { "" } else { " --partition " };
+        format!("quorate group reset {group} --topic {topic} --to {to}{flag}{}", numbers.join(","))
+    }
+
+    pub fn json(&self, group: &str, report: &GroupResetReport) -> Value {
+        let partition = |change: &OffsetChange| {
+            json!({
+                "partition": change.partition.get(),
+                "before": change.before.map(Offset::get),
+                "after": change.after.map(Offset::get),
+                "redelivered": change.redelivered,
+                "skipped": change.skipped,
+            })
+        };
+        let (redelivered, skipped) = totals(report);
+        json!({
+            "schema": "quorate.group_reset.v1",
+            "group": group,
+            "topic": report.topic,
+            "target": report.target,
+            "undo": matches!(self, Self::Undo),
+            "done": report.plan.is_none(),
+            "plan": report.plan.as_deref().unwrap_or_default(),
+            "creates_group": report.creates_group,
+            "redelivered": redelivered,
+            "skipped": skipped,
+            "partitions": report.partitions.iter().map(partition).collect::<Value>(),
+            "pending": report.pending.iter().map(|partition| partition.get()).collect::<Value>(),
+        })
+    }
+}
+
+/// The numbers of redelivered and of skipped records.
+fn totals(report: &GroupResetReport) -> (u64, u64) {
+    let changes = || report.partitions.iter();
+    (changes().map(|change| change.redelivered).sum(), changes().map(|change| change.skipped).sum())
+}

@@ -1,0 +1,342 @@
+//! Text and JSON of `group list`, `describe`, `lag` and `delete`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_client::{GroupPartition, GroupStatus, LogTime, Offset, PartitionProgress};
+use quorate_proto::time::human_duration;
+use quorate_proto::v1::{Failure, GroupState, GroupSummary, GroupTopic, MemberDescription, Retry, SlowDelivery};
+use serde_json::{json, Value};
+
+use crate::support::output::{escape, number_ranges, plural, shorten, Text};
+use crate::support::time::format_timestamp;
+
+/// A section of `describe` lists at most this many records or partitions. JSON has all of them.
+const ITEMS_MAX: usize = 20;
+/// Member names are shortened to these many columns in the tables of partitions and of members.
+const OWNER_WIDTH: usize = 24;
+const MEMBER_WIDTH: usize = 44;
+
+pub fn list(groups: &[GroupSummary]) -> Text {
+    let mut text = Text::default();
+    let row = |group: &GroupSummary| {
+        vec![group.name.clone(), state(group.state()).to_owned(), group.members.to_string(), group.topics.join("\n")]
+    };
+    text.table(&["group", "state", "members", "topics"], groups.iter().map(row).collect(), &[2]);
+    text
+}
+
+pub fn describe(status: &GroupStatus) -> Text {
+    let (group, mut text) = (&status.description, Text::default());
+    text.line(&format!("{}: {}, {}", group.name, state(group.state()), plural(group.members.len(), "member")));
+    for topic in &group.topics {
+        let partitions = partitions_of(status, &topic.topic);
+        let members: Vec<_> = group.members.iter().filter(|member| member.topic == topic.topic).collect();
+        text.line("");
+        text.line(&format!("{}: {}", topic.topic, Total::of(&partitions).sentence()));
+        if let Some(reset) = &topic.last_reset {
+            let verb = if reset.undo { "undid the reset" } else { "reset it" };
+            let (who, when) = (escape(&reset.principal), format_timestamp(reset.at_us));
+            text.item(&format!("{who} {verb} to {} at {when}", escape(&reset.target)));
+        }
+        let row = |partition: &&GroupPartition| {
+            let owner = owner(status, partition).map_or("-".to_owned(), |name| shorten(&escape(name), OWNER_WIDTH));
+            [lag_cells(partition), vec![owner]].concat()
+        };
+        let header = ["partition", "offset", "end", "lag", "age", "owner"];
+        text.table(&header, partitions.iter().map(row).collect(), &[0, 1, 2, 3, 4]);
+        if !members.is_empty() {
+            text.line("");
+            text.table(&["member", "partitions", "heartbeat"], members.iter().map(|m| member_row(m)).collect(), &[2]);
+        }
+        section(&mut text, "Handlers that exceed max_processing:", members.iter().flat_map(|member| slow(member)));
+        section(&mut text, "Retrying:", partitions.iter().flat_map(|partition| retrying(partition)));
+        problems(&mut text, &partitions);
+    }
+    text
+}
+
+/// The lag of each partition of one group.
+pub fn partition_lag(status: &GroupStatus) -> Text {
+    let mut text = Text::default();
+    let all: Vec<_> = status.partitions.iter().collect();
+    text.line(&format!("{}: {}", status.description.name, Total::of(&all).sentence()));
+    offsets_table(&mut text, status);
+    problems(&mut text, &all);
+    text
+}
+
+/// The lag of each group in each of its topics.
+pub fn total_lag(groups: &[GroupStatus]) -> Text {
+    let (mut text, mut rows) = (Text::default(), Vec::new());
+    for status in groups {
+        for GroupTopic { topic, .. } in &status.description.topics {
+            let total = Total::of(&partitions_of(status, topic));
+            rows.push(vec![status.description.name.clone(), topic.clone(), total.count(), age(total.age)]);
+        }
+    }
+    text.table(&["group", "topic", "lag", "age"], rows, &[2, 3]);
+    let failures: BTreeSet<String> = groups.iter().flat_map(|group| &group.partitions).filter_map(failure).collect();
+    section(&mut text, "No response:", failures.into_iter());
+    text
+}
+
+pub fn deleted(status: &GroupStatus) -> Text {
+    let mut text = Text::default();
+    text.line(&format!("Deleted group {}; see `quorate audit show`.", status.description.name));
+    if !status.partitions.is_empty() {
+        text.line("Its offsets were:");
+        offsets_table(&mut text, status);
+        section(&mut text, "No response:", status.partitions.iter().filter_map(failure));
+    }
+    text
+}
+
+fn offsets_table(text: &mut Text, status: &GroupStatus) {
+    let row = |partition: &GroupPartition| [vec![partition.topic.clone()], lag_cells(partition)].concat();
+    let header = ["topic", "partition", "offset", "end", "lag", "age"];
+    text.table(&header, status.partitions.iter().map(row).collect(), &[1, 2, 3, 4, 5]);
+}
+
+/// The lag of several partitions.
+struct Total {
+    /// The sum over the partitions that responded.
+    lag: u64,
+    age: Option<Duration>,
+    is_complete: bool,
+}
+
+impl Total {
+    fn of(partitions: &[&GroupPartition]) -> Self {
+        let known = || partitions.iter().filter_map(|partition| partition.progress.as_ref().ok());
+        Self {
+            lag: known().map(|progress| progress.lag).sum(),
+            age: known().filter_map(|progress| progress.lag_age).max(),
+            is_complete: known().count() == partitions.len(),
+        }
+    }
+
+    fn count(&self) -> String {
+        format!("{}{}", if self.is_complete { "" } else { ">=" }, self.lag)
+    }
+
+    fn sentence(&self) -> String {
+        let oldest = self.age.map(|age| format!(", oldest unacknowledged record {} old", human_duration(age)));
+        format!("lag {}{}", self.count(), oldest.unwrap_or_default())
+    }
+
+    /// A partial sum would mislead a program that watches it, so it is left out.
+    fn json(&self) -> Value {
+        json!({
+            "lag": self.is_complete.then_some(self.lag),
+            "lag_age_ms": self.age.filter(|_| self.is_complete).map(millis),
+            "complete": self.is_complete,
+        })
+    }
+}
+
+fn partitions_of<'a>(status: &'a GroupStatus, topic: &str) -> Vec<&'a GroupPartition> {
+    status.partitions.iter().filter(|partition| partition.topic == topic).collect()
+}
+
+/// The owner according to the observers. The partition's own claim outlives a member that was killed.
+fn owner<'a>(status: &'a GroupStatus, partition: &GroupPartition) -> Option<&'a str> {
+    let number = partition.partition.get();
+    let mut members = status.description.members.iter().filter(|member| member.topic == partition.topic);
+    members.find(|member| member.partitions.contains(&number) || member.revoking.contains(&number)).map(|m| &*m.name)
+}
+
+fn state(state: GroupState) -> &'static str {
+    match state {
+        GroupState::Unspecified => "unknown",
+        GroupState::GroupEmpty => "empty",
+        GroupState::GroupStable => "stable",
+        GroupState::GroupRebalancing => "rebalancing",
+    }
+}
+
+pub fn offset(offset: Option<Offset>) -> String {
+    offset.map_or("-".to_owned(), |offset| offset.get().to_string())
+}
+
+fn age(age: Option<Duration>) -> String {
+    age.map_or("-".to_owned(), human_duration)
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The partition, its offset, its end, its lag and the lag's age.
+fn lag_cells(partition: &GroupPartition) -> Vec<String> {
+    let cells = match &partition.progress {
+        Ok(p) => [offset(p.offset), p.high_watermark.get().to_string(), p.lag.to_string(), age(p.lag_age)],
+        Err(_) => ["?"; 4].map(str::to_owned),
+    };
+    std::iter::once(partition.partition.get().to_string()).chain(cells).collect()
+}
+
+fn member_row(member: &MemberDescription) -> Vec<String> {
+    let numbers = |partitions: &[u32]| number_ranges(partitions.iter().map(|n| u64::from(*n)..u64::from(*n) + 1));
+    let mut partitions = numbers(&member.partitions);
+    if !member.revoking.is_empty() {
+        partitions += &format!("\nreleasing {}", numbers(&member.revoking));
+    }
+    let heartbeat = format!("{} ago", human_duration(Duration::from_millis(member.silent_ms)));
+    vec![shorten(&escape(&member.name), MEMBER_WIDTH), partitions, heartbeat]
+}
+
+/// Adds a heading and a bounded list, unless the list is empty.
+fn section(text: &mut Text, heading: &str, mut items: impl Iterator<Item = String>) {
+    for (index, item) in items.by_ref().take(ITEMS_MAX).enumerate() {
+        if index == 0 {
+            text.line("");
+            text.line(heading);
+        }
+        text.item(&item);
+    }
+    let more = items.count();
+    if more > 0 {
+        text.item(&format!("and {more} more; see --output json"));
+    }
+}
+
+fn slow(member: &MemberDescription) -> impl Iterator<Item = String> + '_ {
+    member.slow.iter().map(|SlowDelivery { partition, offset, elapsed_ms }| {
+        let elapsed = human_duration(Duration::from_millis(*elapsed_ms));
+        format!("{} has been processing {partition}:{offset} for {elapsed}", escape(&member.name))
+    })
+}
+
+fn retrying(partition: &GroupPartition) -> Vec<String> {
+    let (Ok(progress), number) = (&partition.progress, partition.partition.get()) else { return Vec::new() };
+    let failed = progress.retries.iter().map(|retry| {
+        let wait = LogTime(retry.not_before_us).since(progress.as_of);
+        let next = match (retry.dead_letter_id, wait) {
+            (0, Duration::ZERO) => "is due".to_owned(),
+            (0, wait) => format!("is due in {}", human_duration(wait)),
+            _ => "is moving to the dead-letter topic".to_owned(),
+        };
+        let last = retry.failures.last().map(|Failure { attempt, member, reason, .. }| {
+            format!("; attempt {attempt} failed on {}: {}", escape(member), escape(reason))
+        });
+        format!("{number}:{} {next}{}", retry.offset, last.unwrap_or_default())
+    });
+    let has_failed = |offset: &Offset| progress.retries.iter().any(|retry| retry.offset == offset.get());
+    let requeued = progress.requeued.iter().filter(|offset| !has_failed(offset));
+    failed.chain(requeued.map(|offset| format!("{number}:{} is due after `dlq retry`", offset.get()))).collect()
+}
+
+fn failure(partition: &GroupPartition) -> Option<String> {
+    let refusal = partition.progress.as_ref().err()?;
+    let (topic, number) = (&partition.topic, partition.partition.get());
+    Some(format!("{topic}/{number}: {} ({})", escape(&refusal.message), refusal.reason.as_str_name()))
+}
+
+/// Lists the partitions that the group cannot consume.
+fn problems(text: &mut Text, partitions: &[&GroupPartition]) {
+    let trimmed = partitions.iter().filter_map(|partition| {
+        let progress = partition.progress.as_ref().ok().filter(|progress| progress.is_trimmed())?;
+        let (topic, number, low) = (&partition.topic, partition.partition.get(), progress.low_watermark.get());
+        Some(format!("{topic}/{number}: the offset is {}, and the oldest record is {low}", offset(progress.offset)))
+    });
+    section(text, "Retention has deleted unconsumed records; see `quorate group reset`:", trimmed);
+    section(text, "No response:", partitions.iter().filter_map(|partition| failure(partition)));
+}
+
+pub fn list_json(groups: &[GroupSummary]) -> Value {
+    let group = |group: &GroupSummary| json!({ "group": group.name, "state": state(group.state()), "members": group.members, "topics": group.topics });
+    json!({ "schema": "quorate.groups.v1", "groups": groups.iter().map(group).collect::<Value>() })
+}
+
+pub fn describe_json(status: &GroupStatus) -> Value {
+    let (group, mut value) = (&status.description, group_json(status));
+    value["schema"] = "quorate.group.v1".into();
+    value["state"] = state(group.state()).into();
+    value["epoch"] = group.epoch.into();
+    value["members"] = group.members.iter().map(member_json).collect();
+    value["topics"] = group.topics.iter().map(topic_json).collect();
+    for (index, partition) in status.partitions.iter().enumerate() {
+        let value = &mut value["partitions"][index];
+        value["owner"] = owner(status, partition).into();
+        if let Ok(progress) = &partition.progress {
+            add_details(value, progress);
+        }
+    }
+    value
+}
+
+pub fn lag_json(groups: &[GroupStatus]) -> Value {
+    let mut value = Total::of(&groups.iter().flat_map(|group| &group.partitions).collect::<Vec<_>>()).json();
+    value["schema"] = "quorate.group_lag.v1".into();
+    value["groups"] = groups.iter().map(group_json).collect();
+    value
+}
+
+pub fn deleted_json(status: &GroupStatus) -> Value {
+    let mut value = group_json(status);
+    value["schema"] = "quorate.group_delete.v1".into();
+    value
+}
+
+fn group_json(status: &GroupStatus) -> Value {
+    let mut value = Total::of(&status.partitions.iter().collect::<Vec<_>>()).json();
+    value["group"] = status.description.name.as_str().into();
+    value["partitions"] = status.partitions.iter().map(partition_json).collect();
+    value
+}
+
+fn partition_json(partition: &GroupPartition) -> Value {
+    let progress = partition.progress.as_ref().ok();
+    let error = partition.progress.as_ref().err();
+    json!({
+        "topic": partition.topic,
+        "partition": partition.partition.get(),
+        "offset": progress.and_then(|p| p.offset).map(Offset::get),
+        "low_watermark": progress.map(|p| p.low_watermark.get()),
+        "high_watermark": progress.map(|p| p.high_watermark.get()),
+        "lag": progress.map(|p| p.lag),
+        "lag_age_ms": progress.and_then(|p| p.lag_age).map(millis),
+        "trimmed": progress.map(PartitionProgress::is_trimmed),
+        "error": error.map(|refusal| json!({ "reason": refusal.reason.as_str_name(), "message": refusal.message })),
+    })
+}
+
+fn add_details(value: &mut Value, progress: &PartitionProgress) {
+    let failure = |Failure { attempt, member, reason, at_us }: &Failure| json!({ "attempt": attempt, "member": member, "reason": reason, "at_us": at_us });
+    let retry = |retry: &Retry| {
+        json!({
+            "offset": retry.offset,
+            "not_before_us": retry.not_before_us,
+            "dead_lettering": retry.dead_letter_id != 0,
+            "failures": retry.failures.iter().map(failure).collect::<Value>(),
+        })
+    };
+    value["epoch"] = progress.epoch.get().into();
+    value["metadata"] = progress.metadata.as_str().into();
+    value["acked_above_offset"] = progress.acked.count().into();
+    value["retries"] = progress.retries.iter().map(retry).collect();
+    value["requeued"] = progress.requeued.iter().map(|offset| offset.get()).collect();
+}
+
+fn member_json(member: &MemberDescription) -> Value {
+    let slow = |SlowDelivery { partition, offset, elapsed_ms }: &SlowDelivery| json!({ "partition": partition, "offset": offset, "elapsed_ms": elapsed_ms });
+    json!({
+        "name": member.name,
+        "member_id": format!("{:x}", member.member_id),
+        "principal": member.principal,
+        "topic": member.topic,
+        "joined_at_us": member.joined_at_us,
+        "silent_ms": member.silent_ms,
+        "partitions": member.partitions,
+        "revoking": member.revoking,
+        "slow": member.slow.iter().map(slow).collect::<Value>(),
+    })
+}
+
+fn topic_json(topic: &GroupTopic) -> Value {
+    let last_reset = topic.last_reset.as_ref().map(|reset| {
+        json!({ "target": reset.target, "undo": reset.undo, "principal": reset.principal, "at_us": reset.at_us })
+    });
+    json!({ "topic": topic.topic, "topic_id": format!("{:x}", topic.topic_id), "last_reset": last_reset })
+}
