@@ -91,6 +91,14 @@ pub enum Rule {
     QuarantineDamaged,
     /// B6: data that fails its checksum is not passed on. The shells check this.
     Checksums,
+    /// G1: a commit with another epoch than the current claim's is refused.
+    GroupFencing,
+    /// G2: a commit is answered only once its entry is committed.
+    OffsetsAfterCommit,
+    /// G2: the committed offset never passes an unacknowledged record.
+    OffsetsAckGaps,
+    /// G3: a claim is not applied before the reset that its grant names.
+    ResetBeforeClaim,
 }
 
 /// Decides which rules are enforced. [`Production`] enforces all of them.

@@ -11,6 +11,7 @@ use quorate_proto::v1::{DescribeProducerResponse, Receipt};
 
 use crate::effect::{Note, PersistWrite};
 use crate::envelope::{Envelope, TrafficClass};
+use crate::node::offsets::OffsetsReport;
 use crate::partition::{KeyLocation, KeyStatus, KeyTable, ProducerInfo};
 use crate::space::BallastAction;
 
@@ -141,6 +142,13 @@ pub enum NodeEffect {
         ticket: Ticket,
         /// The producer's state.
         result: Result<ProducerReport, Refusal>,
+    },
+    /// The answer to an `Offsets` request. For a write, `Ok` means committed.
+    OffsetsAnswer {
+        /// The request's ticket.
+        ticket: Ticket,
+        /// Its outcome.
+        result: Result<Box<OffsetsReport>, Refusal>,
     },
     /// Create the files and views of a newly hosted replica. This precedes all its other effects. The data of an
     /// earlier replica of the group must be kept apart until that one is retired.

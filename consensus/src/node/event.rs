@@ -13,6 +13,7 @@ use raft::eraftpb::{ConfState, Entry};
 use crate::envelope::Envelope;
 use crate::node::config::StateMachineImage;
 use crate::node::effect::KeyLookupId;
+use crate::node::offsets::OffsetsRequest;
 use crate::node::retention::segments::SegmentSurvey;
 use crate::partition::{KeyBlock, KeyIndexResults};
 use crate::space::DiskSample;
@@ -123,6 +124,8 @@ pub enum NodeEvent {
     },
     /// A request to decide the outcome of an idempotency key (I8).
     Resolve(Resolve),
+    /// A request about consumer groups (G1, G2).
+    Offsets(Box<OffsetsRequest>),
     /// A session with an observer has opened. The core answers with the `Hello` to send first.
     SessionOpened(NodeId),
     /// The session with an observer has ended.

@@ -15,6 +15,7 @@
 //!   └ partition_replica   PartitionReplica, the router of one partition
 //!     ├ local             the Raft replica and its state machine; every part below acts on them
 //!     ├ publish           admission, batching and answers for publishes and resolves
+//!     ├ offsets           claims and commits of consumer groups
 //!     ├ read              linearizable reads
 //!     ├ apply             the apply queue, the key index, checkpoints and snapshots
 //!     ├ retention         expiry of records and idempotency keys
@@ -34,6 +35,7 @@ mod hosting;
 mod limits;
 mod local;
 mod membership;
+mod offsets;
 mod partition_replica;
 mod peers;
 mod publish;
@@ -52,6 +54,8 @@ pub use config::{NodeConfig, NodeLimits, StateMachineImage};
 pub use effect::NodeEffect;
 pub use event::NodeEvent;
 pub use hosting::initial_members;
+pub use offsets::query::GroupLags;
+pub use offsets::{OffsetsCall, OffsetsReport, OffsetsRequest, OffsetsResponse};
 pub use status::{NodeCounters, NodeStatus, PartitionStatus};
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Applying one committed entry.
 
 use quorate_proto::batch::{BatchView, Descriptor, StoredPrefix, Suppressed};
-use quorate_proto::entry::{EntryKind, EntryView};
+use quorate_proto::entry::EntryView;
 use quorate_proto::ids::{LogIndex, Offset, ProducerId, Term};
 use quorate_proto::key_run::{self, KeyItem};
 
@@ -49,9 +49,7 @@ impl Partition {
         old: &SpilledKeys,
     ) -> Result<Applied, ApplyError> {
         self.expect_next(index)?;
-        if !matches!(entry.kind(), EntryKind::Batches | EntryKind::Trim | EntryKind::Resolve | EntryKind::Config) {
-            return Err(ApplyError::Unsupported { index, kind: entry.kind() });
-        }
+        let offsets = entry.offsets().map_err(|error| ApplyError::Malformed { index, error })?;
         self.applied = (index, term);
         self.feature_level = self.feature_level.max(entry.level());
         self.advance_time::<P>(entry);
@@ -62,7 +60,13 @@ impl Partition {
         if let Some(keys_min) = entry.keys_min() {
             self.resize_key_window(keys_min);
         }
+        let log = self.bounds();
         let mut applied = Applied {
+            offsets_outcomes: offsets
+                .operations
+                .iter()
+                .map(|operation| self.offsets.apply::<P>(operation, log))
+                .collect(),
             outcomes: Vec::with_capacity(entry.batches().len()),
             key_outcomes: Vec::new(),
             entry: AppliedEntry {

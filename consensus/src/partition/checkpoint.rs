@@ -18,7 +18,7 @@ use super::expiry::ExpiryClock;
 use super::key_window::{BlockName, KeyBlock, KeyWindow, SavedWindow};
 use super::outcome::{BatchResult, OutcomeRange};
 use super::producers::{Producer, Producers};
-use super::{Digest, Partition, PartitionLimits, RestoreError};
+use super::{Digest, OffsetStore, Partition, PartitionLimits, RestoreError};
 
 /// The version of `PartitionState` that this software writes, and the newest that it reads.
 pub(super) const SCHEMA: u32 = 1;
@@ -50,6 +50,7 @@ impl Partition {
             keys_min: self.keys_min,
             expiry_base_us: self.expiry.restarted_at.0,
             untrusted_after_us: self.expiry.paused_at.0,
+            offsets: Some(self.offsets.to_wire()),
         }
     }
 
@@ -124,6 +125,7 @@ impl Partition {
             feature_level: FeatureLevel(u32::try_from(state.feature_level).map_err(|_| damaged("feature level"))?),
             producers: restore_producers(state.producers, LogTime(state.producers_evicted_through_us))?,
             keys,
+            offsets: OffsetStore::from_wire(state.offsets.unwrap_or_default()).ok_or_else(|| damaged("offsets"))?,
         })
     }
 }

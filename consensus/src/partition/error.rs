@@ -1,7 +1,7 @@
 //! Errors that stop a replica: an entry cannot be applied, or a state cannot be restored.
 
 use quorate_proto::batch::BadBatch;
-use quorate_proto::entry::EntryKind;
+use quorate_proto::entry::BadEntry;
 use quorate_proto::ids::{LogIndex, Offset};
 use quorate_proto::key_run::BadKeyRun;
 
@@ -16,13 +16,13 @@ pub enum ApplyError {
         /// The entry's index.
         found: LogIndex,
     },
-    /// The format defines this kind of entry, but this version does not implement it.
-    #[error("{index}: entries of kind `{kind}` are not supported by this version: use a newer version")]
-    Unsupported {
+    /// The entry passed its checksum, but its body cannot be decoded.
+    #[error("{index}: {error}")]
+    Malformed {
         /// The entry's index.
         index: LogIndex,
-        /// The entry's kind.
-        kind: EntryKind,
+        /// What is wrong.
+        error: BadEntry,
     },
     /// A batch was valid when it was proposed, but this replica's copy is not.
     #[error("{index}, batch {batch}: this replica's copy is damaged: {error}")]

@@ -11,6 +11,7 @@
 //! | `key_window` | the window of recent idempotency keys |
 //! | `key_lookup` | lookups in the on-disk key index, which precede `apply` |
 //! | `resolve` | the outcome of an idempotency key, and voiding it |
+//! | `offsets` | the committed offsets of consumer groups, and their history |
 //! | `expiry` | the clock by which keys and producers expire |
 //! | `checkpoint` | saving and restoring the state |
 
@@ -22,6 +23,7 @@ mod error;
 mod expiry;
 mod key_lookup;
 mod key_window;
+mod offsets;
 mod outcome;
 mod producers;
 mod resolve;
@@ -41,6 +43,7 @@ pub use key_window::{
     BlockId, BlockName, IndexedKey, KeyBlock, KeyIndexResults, KeyLocation, KeyTable, SortedKeys, SpilledKeys,
     WindowKey,
 };
+pub use offsets::{Lag, LogBounds, OffsetStore, OffsetsError, OffsetsOutcome};
 pub use producers::in_flight::{Admission, InFlight};
 pub use producers::ProducerInfo;
 pub use resolve::KeyStatus;
@@ -63,6 +66,8 @@ pub struct Applied {
     pub outcomes: Vec<BatchOutcome>,
     /// One per key of a `resolve` entry, in order.
     pub key_outcomes: Vec<KeyStatus>,
+    /// One per operation of an `offsets` entry, in order.
+    pub offsets_outcomes: Vec<Result<OffsetsOutcome, OffsetsError>>,
     /// For storage and the tail cache.
     pub entry: AppliedEntry,
 }
@@ -110,6 +115,7 @@ pub struct Partition {
     feature_level: FeatureLevel,
     producers: Producers,
     keys: KeyWindow,
+    offsets: OffsetStore,
 }
 
 impl Partition {
@@ -136,6 +142,7 @@ impl Partition {
             feature_level: FeatureLevel::ZERO,
             producers: Producers::default(),
             keys: KeyWindow::new(0),
+            offsets: OffsetStore::default(),
         }
     }
 
@@ -202,6 +209,18 @@ impl Partition {
     #[must_use]
     pub fn log_time(&self) -> LogTime {
         self.log_time
+    }
+
+    /// The watermarks and the log time.
+    #[must_use]
+    pub fn bounds(&self) -> LogBounds {
+        LogBounds { low: self.low_watermark, high: self.next_offset, time: self.log_time }
+    }
+
+    /// The state of the consumer groups.
+    #[must_use]
+    pub fn offsets(&self) -> &OffsetStore {
+        &self.offsets
     }
 
     /// True if expiry is paused after a clock jump (W5). The owner should raise an alarm.

@@ -2,7 +2,7 @@
 //!
 //! A replica with a full disk accepts no entries that carry records. It truncates an append before the first such
 //! entry, which leaves a valid append. It still answers its leader, votes, and accepts small control entries (a new
-//! leader's no-op, trims, positions). Every message reports the sender's disk space. A leader does not send what a
+//! leader's no-op, trims, offsets). Every message reports the sender's disk space. A leader does not send what a
 //! follower would not accept, and refuses publishes when a majority is full.
 
 use std::collections::BTreeMap;

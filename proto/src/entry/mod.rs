@@ -5,6 +5,7 @@
 //! which does not copy. Entries with an empty payload, such as a new leader's no-op, never reach this module.
 
 mod kind;
+mod offsets;
 mod resolve;
 
 use bytes::Bytes;
@@ -392,7 +393,7 @@ impl EntryView {
         self.level
     }
 
-    /// The number of batches, or of keys to resolve.
+    /// The number of batches, of keys to resolve, or of operations on offsets.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.count

@@ -163,10 +163,14 @@ fn resolve_entries_round_trip_and_damage_is_detected() {
 }
 
 #[test]
-fn only_reserved_kinds_need_a_higher_feature_level() {
-    assert_eq!((EntryKind::Batches.level(), EntryKind::Trim.level()), (FIRST_LEVEL, FIRST_LEVEL));
-    assert!(EntryKind::Resolve.level() <= FEATURE_LEVEL);
-    assert!(EntryKind::Positions.level() > FEATURE_LEVEL);
+fn an_offsets_entry_round_trips_and_checks_its_count() {
+    use crate::internal::{offsets_operation::Kind, OffsetsEntry, OffsetsOperation};
+    let operation = OffsetsOperation { kind: Some(Kind::HistoryBytes(7)), principal: "alice".into() };
+    let body = OffsetsEntry { operations: vec![operation] };
+    let bytes = EntryBuilder::offsets(&body, LogTime(9));
+    assert_eq!(EntryView::parse(bytes.clone()).unwrap().offsets(), Ok(body));
+    assert!(!EntryKind::carries_records(&bytes));
+    assert!(EntryView::parse(resealed(&bytes, 12, &2_u32.to_le_bytes())).unwrap().offsets().is_err());
 }
 
 #[test]

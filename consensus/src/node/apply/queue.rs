@@ -21,11 +21,13 @@ use crate::node::apply::key_index::KeyIndexClient;
 use crate::node::context::Context;
 use crate::node::effect::{KeyLookupId, NodeEffect};
 use crate::node::local::LocalReplica;
-use crate::partition::{Applied, BatchOutcome, KeyIndexResults, KeyLocation, KeyStatus, SpilledKeys};
+use crate::partition::{
+    Applied, BatchOutcome, KeyIndexResults, KeyLocation, KeyStatus, OffsetsError, OffsetsOutcome, SpilledKeys,
+};
 use crate::policy::{Policy, Rule};
 
 /// The outcomes of the requests in one applied entry.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct EntryResult {
     pub(crate) term: Term,
     pub(crate) index: LogIndex,
@@ -33,6 +35,8 @@ pub(crate) struct EntryResult {
     pub(crate) batch_outcomes: Vec<BatchOutcome>,
     /// One for each resolved key, in order.
     pub(crate) key_outcomes: Vec<KeyStatus>,
+    /// One for each operation on offsets, in order.
+    pub(crate) offsets_outcomes: Vec<Result<OffsetsOutcome, OffsetsError>>,
 }
 
 /// Why an entry is not applied now.
@@ -101,9 +105,10 @@ impl ApplyQueue {
                 Ok(applied) => {
                     ctx.counters.applied += 1;
                     checkpoints.on_applied(index, entry.data.len());
-                    let mut result = EntryResult { term, index, batch_outcomes: Vec::new(), key_outcomes: Vec::new() };
+                    let mut result = EntryResult { term, index, ..EntryResult::default() };
                     if let Some(applied) = applied {
                         (result.batch_outcomes, result.key_outcomes) = (applied.outcomes, applied.key_outcomes);
+                        result.offsets_outcomes = applied.offsets_outcomes;
                         if !applied.entry.batches.is_empty() || !applied.entry.keys.is_empty() {
                             to_store.push(applied.entry);
                         }

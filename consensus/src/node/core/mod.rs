@@ -111,6 +111,12 @@ impl<P: Policy> NodeCore<P> {
                     out.push(NodeEffect::KeyAnswer { ticket, result: Err(refusal) });
                 }
             }
+            NodeEvent::Offsets(request) => {
+                let ticket = request.ticket;
+                if let Err(refusal) = self.request(request.group, now, out, |p, ctx| p.on_offsets(*request, ctx)) {
+                    out.push(NodeEffect::OffsetsAnswer { ticket, result: Err(refusal) });
+                }
+            }
             NodeEvent::ReadEndOffset { ticket, group } => self.read(group, ticket, Query::EndOffset, now, out),
             NodeEvent::ReadKeyOutcome { ticket, group, key } => self.read(group, ticket, Query::Key(key), now, out),
             NodeEvent::DescribeProducer { ticket, group, producer } => {
@@ -339,7 +345,7 @@ impl<P: Policy> NodeCore<P> {
     }
 
     fn read(&mut self, group: GroupId, ticket: Ticket, query: Query, now: BootTime, out: &mut Vec<NodeEffect>) {
-        if let Err(refusal) = self.request(group, now, out, |p, ctx| p.read(ticket, query, ctx)) {
+        if let Err(refusal) = self.request(group, now, out, |p, ctx| p.read(ticket, query.clone(), ctx)) {
             out.push(query.refused(ticket, refusal));
         }
     }

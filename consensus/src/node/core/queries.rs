@@ -8,6 +8,7 @@ use quorate_proto::time::BootTime;
 
 use super::NodeCore;
 use crate::node::config::NodeConfig;
+use crate::node::offsets::query::GroupLags;
 use crate::node::status::{NodeStatus, PartitionStatus};
 use crate::partition::{Digest, Partition};
 use crate::policy::Policy;
@@ -59,6 +60,12 @@ impl<P: Policy> NodeCore<P> {
     pub fn partition(&self, group: GroupId, now: BootTime) -> Option<PartitionStatus> {
         self.replicas.get(group).map(|hosted| hosted.status(now))
     }
+
+    /// The lags of the consumer groups in a partition that this node leads.
+    #[must_use]
+    pub fn group_lags(&self, group: GroupId, now: BootTime) -> Option<GroupLags> {
+        GroupLags::of(self.replicas.live(group)?.local(), now)
+    }
 }
 
 /// For the simulator's checkers, which call these after every event.
@@ -67,7 +74,9 @@ impl<P: Policy> NodeCore<P> {
         self.replicas.live(group).map(|partition| partition.local().raft())
     }
 
-    pub(crate) fn state_machine(&self, group: GroupId) -> Option<&Partition> {
+    /// The replica's state machine, unless it is quarantined.
+    #[must_use]
+    pub fn state_machine(&self, group: GroupId) -> Option<&Partition> {
         self.replicas.live(group).map(|partition| partition.local().state_machine())
     }
 

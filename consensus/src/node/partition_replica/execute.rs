@@ -74,6 +74,7 @@ impl<P: Policy> PartitionReplica<P> {
         local.update_view(ctx);
         self.publisher.on_applied(&mut results, local, ctx);
         self.resolver.on_applied(&results, local, ctx);
+        self.offsets.on_applied(&mut results, local, ctx);
         if let Some(last) = results.last() {
             local.step(|raft, out| raft.on_applied(ctx.now, last.index, out));
         }
@@ -98,5 +99,6 @@ impl<P: Policy> PartitionReplica<P> {
         self.publisher.on_step_down(term, leader, &mut self.local, ctx);
         self.reader.refuse_all(&refuse::not_leader(self.local.assignment(), leader), ctx);
         self.resolver.on_step_down(term, leader, &self.local, ctx);
+        self.offsets.on_step_down(term, leader, &self.local, ctx);
     }
 }

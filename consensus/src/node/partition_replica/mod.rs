@@ -28,6 +28,8 @@ use crate::node::handoff::outgoing::OutgoingHandoff;
 use crate::node::limits::wal_window::Allowance;
 use crate::node::local::{InitialState, LocalReplica, OpenOptions};
 use crate::node::membership::MembershipReconciler;
+use crate::node::offsets::writer::OffsetsWriter;
+use crate::node::offsets::OffsetsRequest;
 use crate::node::publish::publisher::Publisher;
 use crate::node::publish::resolves::Resolver;
 use crate::node::read::{Query, Reader};
@@ -46,6 +48,7 @@ pub(crate) struct PartitionReplica<P: Policy> {
     local: LocalReplica<P>,
     publisher: Publisher,
     resolver: Resolver,
+    offsets: OffsetsWriter,
     reader: Reader,
     apply_queue: ApplyQueue,
     key_index: KeyIndexClient,
@@ -73,6 +76,7 @@ impl<P: Policy> PartitionReplica<P> {
             local: LocalReplica::open(assignment, state, options, config, now)?,
             publisher: Publisher::default(),
             resolver: Resolver::default(),
+            offsets: OffsetsWriter::default(),
             reader: Reader::default(),
             apply_queue: ApplyQueue::default(),
             key_index: KeyIndexClient::new(options.first_write.get()),
@@ -118,7 +122,8 @@ impl<P: Policy> PartitionReplica<P> {
         if !self.is_in_handoff() {
             return;
         }
-        let in_flight = self.publisher.oldest_proposed().is_some() || self.resolver.has_proposed();
+        let in_flight =
+            self.publisher.oldest_proposed().is_some() || self.resolver.has_proposed() || self.offsets.has_proposed();
         if self.outgoing.release_if_ready(in_flight, &mut self.publisher, &mut self.local, ctx.now) {
             self.execute_effects(ctx);
         }
@@ -150,6 +155,13 @@ impl<P: Policy> PartitionReplica<P> {
         self.resolver.resolve(request, &self.local, ctx);
     }
 
+    pub(crate) fn on_offsets(&mut self, request: OffsetsRequest, ctx: &mut Context<'_>) {
+        let ticket = request.ticket;
+        if let Some(query) = self.offsets.on_request(request, &self.local, ctx) {
+            self.read(ticket, Query::Offsets(query), ctx);
+        }
+    }
+
     pub(crate) fn read(&mut self, ticket: Ticket, query: Query, ctx: &mut Context<'_>) {
         self.reader.read(ticket, query, &mut self.key_index, &mut self.local, ctx);
     }
@@ -165,6 +177,7 @@ impl<P: Policy> PartitionReplica<P> {
         local.sync_clock(ctx);
         self.clock_jumps.on_tick(!self.publisher.is_empty(), handing_off, local, ctx);
         self.key_window.on_tick(handing_off, local, ctx);
+        self.offsets.propose(handing_off, local, ctx);
         if !self.snapshots.is_installing() {
             self.trimmer.survey_if_due(local, ctx);
         }
@@ -187,6 +200,7 @@ impl<P: Policy> PartitionReplica<P> {
         let handing_off = self.outgoing.is_active();
         let must_queue = self.publisher.propose(allowance, handing_off, &mut self.local, ctx);
         self.resolver.propose(handing_off, &mut self.local, ctx);
+        self.offsets.flush(handing_off, &mut self.local, ctx);
         if !self.snapshots.is_installing() {
             self.checkpoints.start_if_due(checkpoint_threshold, &self.local, ctx);
         }
@@ -210,6 +224,7 @@ impl<P: Policy> PartitionReplica<P> {
     pub(crate) fn on_shutdown(&mut self, ctx: &mut Context<'_>) {
         self.publisher.on_shutdown(&mut self.local, ctx);
         self.resolver.on_shutdown(&self.local, ctx);
+        self.offsets.on_shutdown(&self.local, ctx);
     }
 
     /// Steps down once all writes are answered, or at once if the wait for that has `timed_out`.

@@ -14,7 +14,7 @@ use crate::policy::Policy;
 
 impl<P: Policy> PartitionReplica<P> {
     pub(super) fn has_pending_writes(&self) -> bool {
-        !self.publisher.is_empty() || !self.resolver.is_empty()
+        !self.publisher.is_empty() || !self.resolver.is_empty() || !self.offsets.is_empty()
     }
 
     /// Whether a handoff is in progress, on either side.
@@ -49,6 +49,7 @@ impl<P: Policy> PartitionReplica<P> {
     pub(crate) fn needs_flush(&self, checkpoint_threshold: u64, limits: &NodeLimits, now: BootTime) -> bool {
         self.publisher.has_queued()
             || !self.resolver.is_empty()
+            || !self.offsets.is_empty()
             || self.checkpoints.is_due(now, checkpoint_threshold, limits.checkpoint_interval)
             || self.local.lease_due(now).is_some()
     }

@@ -13,7 +13,7 @@ mod admission;
 pub(crate) mod forwarded;
 mod overload;
 mod pipeline;
-mod proposals;
+pub(crate) mod proposals;
 pub(crate) mod publisher;
 pub(crate) mod resolves;
 pub(crate) mod stalls;

@@ -6,7 +6,7 @@ use quorate_proto::ids::{LogIndex, Term};
 
 /// Entries that this leader proposed and has not applied yet, in log order. `T` identifies an entry's requests.
 #[derive(Debug)]
-pub(super) struct Proposals<T>(VecDeque<((Term, LogIndex), T)>);
+pub(crate) struct Proposals<T>(VecDeque<((Term, LogIndex), T)>);
 
 impl<T> Default for Proposals<T> {
     fn default() -> Self {
@@ -15,26 +15,26 @@ impl<T> Default for Proposals<T> {
 }
 
 impl<T> Proposals<T> {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn oldest(&self) -> Option<&T> {
+    pub(crate) fn oldest(&self) -> Option<&T> {
         self.0.front().map(|(_, requests)| requests)
     }
 
-    pub(super) fn push(&mut self, position: (Term, LogIndex), requests: T) {
+    pub(crate) fn push(&mut self, position: (Term, LogIndex), requests: T) {
         self.0.push_back((position, requests));
     }
 
     /// The entry at `position` was applied. `None` if it is not one of these; an entry of another term never is.
-    pub(super) fn take_applied(&mut self, position: (Term, LogIndex)) -> Option<T> {
+    pub(crate) fn take_applied(&mut self, position: (Term, LogIndex)) -> Option<T> {
         self.0.front().filter(|(oldest, _)| *oldest == position)?;
         self.0.pop_front().map(|(_, requests)| requests)
     }
 
     /// Leadership ended, so the outcome of all of them is unknown (W4).
-    pub(super) fn abandon(&mut self) -> impl Iterator<Item = T> + '_ {
+    pub(crate) fn abandon(&mut self) -> impl Iterator<Item = T> + '_ {
         self.0.drain(..).map(|(_, requests)| requests)
     }
 }

@@ -1,4 +1,5 @@
-//! Linearizable reads (protocol R1): the end offset, the outcome of a key (I8), and the state of a producer (I4).
+//! Linearizable reads (protocol R1): the end offset, the outcome of a key (I8), the state of a producer (I4), and
+//! the state of a consumer group (G2).
 //!
 //! ```text
 //!   read ─► read index confirmed ─► applied ─► still serving in the same term? (F2) ─► answered
@@ -16,6 +17,7 @@ use crate::node::apply::key_index::KeyIndexClient;
 use crate::node::context::Context;
 use crate::node::effect::{KeyLookupId, KeyReport, NodeEffect, ProducerReport};
 use crate::node::local::LocalReplica;
+use crate::node::offsets::OffsetsReport;
 use crate::node::publish::resolves::without_future_date;
 use crate::node::refuse;
 use crate::partition::KeyIndexResults;
@@ -141,9 +143,9 @@ impl Reader {
         local: &LocalReplica<P>,
         ctx: &mut Context<'_>,
     ) {
-        let Read { ticket, term, query, as_of } = read;
+        let Read { ticket, term, as_of, .. } = read;
         let state = local.state_machine();
-        let effect = match query {
+        let effect = match read.query {
             Query::EndOffset => NodeEffect::EndOffsetAnswer { ticket, result: Ok((state.high_watermark(), term)) },
             Query::Key(key) => match state.key_outcome(&without_future_date(key, as_of), &found) {
                 Ok(outcome) => {
@@ -159,6 +161,10 @@ impl Reader {
                 let (known, retained_since) = (state.producer(id), state.producers_evicted_through());
                 let report = ProducerReport { state: known, term, as_of, retained_since };
                 NodeEffect::ProducerAnswer { ticket, result: Ok(report) }
+            }
+            Query::Offsets(query) => {
+                let result = query.answer(as_of, local).map(|response| Box::new(OffsetsReport { term, response }));
+                NodeEffect::OffsetsAnswer { ticket, result }
             }
         };
         ctx.out.push(effect);

@@ -8,10 +8,11 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
 
 use crate::node::effect::{KeyLookupId, NodeEffect};
+use crate::node::offsets::query::OffsetsQuery;
 use crate::partition::KeyIndexResults;
 
 /// What a read asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Query {
     /// The offset after the last record.
     EndOffset,
@@ -19,20 +20,23 @@ pub(crate) enum Query {
     Key(KeyToResolve),
     /// The state of a producer (I4).
     Producer(ProducerId),
+    /// The state or the history of consumer groups (G2).
+    Offsets(OffsetsQuery),
 }
 
 impl Query {
     /// The effect that refuses this kind of read.
-    pub(crate) fn refused(self, ticket: Ticket, refusal: Refusal) -> NodeEffect {
+    pub(crate) fn refused(&self, ticket: Ticket, refusal: Refusal) -> NodeEffect {
         match self {
             Self::EndOffset => NodeEffect::EndOffsetAnswer { ticket, result: Err(refusal) },
             Self::Key(..) => NodeEffect::KeyAnswer { ticket, result: Err(refusal) },
             Self::Producer(..) => NodeEffect::ProducerAnswer { ticket, result: Err(refusal) },
+            Self::Offsets(..) => NodeEffect::OffsetsAnswer { ticket, result: Err(refusal) },
         }
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Read {
     pub(super) ticket: Ticket,
     /// The term at arrival. The read must be answered in the same term (F2).

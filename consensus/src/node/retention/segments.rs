@@ -6,7 +6,7 @@
 //!  trim applied on every replica ─► low watermark ─► checkpoint ─► storage deletes the whole segments below it
 //! ```
 //! Ages are measured in log time. After a clock jump nothing is deleted until an operator accepts the new time (W5).
-//! Existing records then age from the acceptance.
+//! Existing records then age from the acceptance. With `until_consumed`, a segment stays while a consumer group needs it.
 
 use std::time::Duration;
 
@@ -137,6 +137,11 @@ impl LogTrimmer {
         let time = local.cluster_time(ctx);
         if local.assignment().deleted || state.expiry_paused() || time.clock_jumped {
             return;
+        }
+        let needed =
+            retention.until_consumed.then(|| state.offsets().lowest_needed(&local.assignment().consumer_groups));
+        if let Some(needed) = needed.flatten() {
+            self.survey.closed.retain(|segment| segment.end <= needed);
         }
         // Cluster time may still be unknown, and log time never decreases.
         let now = time.log_time.max(state.log_time());

@@ -14,7 +14,7 @@ use raft::eraftpb::{Entry, HardState};
 use super::harness::{config, ReadResult, STORAGE};
 use crate::effect::{Note, PersistWrite};
 use crate::node::effect::{AppliedEntry, KeyReport, ObserverTarget, ProducerReport, View};
-use crate::node::{NodeCore, NodeEffect, NodeEvent, NodeLimits, StateMachineImage};
+use crate::node::{NodeCore, NodeEffect, NodeEvent, NodeLimits, OffsetsReport, StateMachineImage};
 use crate::partition::{KeyBlock, KeyIndexResults, KeyLocation};
 
 /// The state of one group that survives a crash.
@@ -69,6 +69,7 @@ pub(super) struct Node {
     pub(super) answers: Vec<(Ticket, Result<Receipt, Refusal>)>,
     pub(super) reads: Vec<(Ticket, ReadResult)>,
     pub(super) key_outcomes: Vec<(Ticket, Result<KeyReport, Refusal>)>,
+    pub(super) offsets: BTreeMap<Ticket, Result<Box<OffsetsReport>, Refusal>>,
     pub(super) producers: Vec<(Ticket, Result<ProducerReport, Refusal>)>,
     pub(super) sent_to_observers: Vec<(ObserverTarget, SessionUp)>,
     pub(super) serve_until: BootTime,
@@ -99,6 +100,7 @@ pub(super) fn node(id: u64, incarnation: u64, limits: &NodeLimits, now: BootTime
         answers: Vec::new(),
         reads: Vec::new(),
         key_outcomes: Vec::new(),
+        offsets: BTreeMap::new(),
         producers: Vec::new(),
         sent_to_observers: Vec::new(),
         serve_until: BootTime::ZERO,
@@ -126,6 +128,7 @@ impl Node {
             NodeEffect::PublishAnswer { ticket, result } => self.answers.push((ticket, result)),
             NodeEffect::EndOffsetAnswer { ticket, result } => self.reads.push((ticket, result)),
             NodeEffect::KeyAnswer { ticket, result } => self.key_outcomes.push((ticket, result)),
+            NodeEffect::OffsetsAnswer { ticket, result } => assert!(self.offsets.insert(ticket, result).is_none()),
             NodeEffect::ProducerAnswer { ticket, result } => self.producers.push((ticket, result)),
             NodeEffect::Open(assignment) => {
                 // A replacement replica must not inherit the data of its predecessor.

@@ -10,6 +10,7 @@ mod keys;
 mod leases;
 mod lifecycle;
 mod members;
+mod offsets;
 mod old_keys;
 mod producers;
 mod publishing;

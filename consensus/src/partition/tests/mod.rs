@@ -162,15 +162,15 @@ fn a_damaged_copy_of_a_batch_stops_the_replica() {
 }
 
 #[test]
-fn an_unsupported_entry_kind_stops_the_replica() {
-    // Kind `positions`, well formed: header, no metadata.
+fn a_malformed_offsets_entry_stops_the_replica() {
+    // Kind `offsets`, with a count of 1 and no operation.
     let mut bytes = vec![0; 32];
-    (bytes[0], bytes[1], bytes[8]) = (1, 2, 1);
+    (bytes[0], bytes[1], bytes[8], bytes[12]) = (1, 2, 1, 1);
     let crc = crc32c_of(&bytes);
     bytes[4..8].copy_from_slice(&crc.to_le_bytes());
     let view = EntryView::parse(Bytes::from(bytes)).unwrap();
     let error = partition().apply(LogIndex(6), Term(3), &view).unwrap_err();
-    assert!(matches!(error, ApplyError::Unsupported { kind: quorate_proto::entry::EntryKind::Positions, .. }));
+    assert!(matches!(error, ApplyError::Malformed { .. }));
 }
 
 /// Bitwise CRC32C over header bytes 0..4 and 8..32. It is reimplemented here to check the documented layout.

@@ -57,6 +57,7 @@ impl<P: Policy> World<P> {
             NodeEffect::PublishAnswer { ticket, result } => self.on_publish_response(id, ticket, result),
             NodeEffect::EndOffsetAnswer { ticket, result } => self.send_read_response(id, ticket, result),
             NodeEffect::KeyAnswer { ticket, result } => self.send_key_response(id, ticket, result),
+            NodeEffect::OffsetsAnswer { .. } => {}
             NodeEffect::ProducerAnswer { ticket, result } => self.on_describe_producer_response(id, ticket, result),
             NodeEffect::Peers(_) => {}
             NodeEffect::StoreDirectory(directory) => self.node_mut(id).directory = directory,

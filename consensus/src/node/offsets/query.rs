@@ -1,0 +1,68 @@
+//! Answers the linearizable reads about consumer groups from the applied state.
+
+use quorate_proto::groups::GroupName;
+use quorate_proto::ids::{GroupEpoch, Offset};
+use quorate_proto::refusal::Refusal;
+use quorate_proto::time::{BootTime, LogTime};
+
+use super::{refusal, OffsetsResponse};
+use crate::node::local::LocalReplica;
+use crate::node::refuse;
+use crate::partition::{Lag, LogBounds, OffsetsError};
+use crate::policy::Policy;
+
+/// The lag of every consumer group of a partition's topic, for metrics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupLags {
+    /// The present log time.
+    pub now: LogTime,
+    /// The groups, by name.
+    pub groups: Vec<(GroupName, Lag)>,
+}
+
+impl GroupLags {
+    /// `None` unless the replica leads a topic that has groups and is not deleted.
+    pub(crate) fn of<P: Policy>(local: &LocalReplica<P>, now: BootTime) -> Option<Self> {
+        let (state, assignment) = (local.state_machine(), local.assignment());
+        if !local.is_leader() || assignment.deleted || assignment.consumer_groups.is_empty() {
+            return None;
+        }
+        let live = assignment.consumer_groups.iter().filter(|directive| !directive.deleted);
+        let lags =
+            live.map(|directive| (directive.group.clone(), state.offsets().lag(&directive.group, state.bounds())));
+        Some(Self { now: local.log_time(now), groups: lags.collect() })
+    }
+}
+
+/// A read that waits for its read index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum OffsetsQuery {
+    /// A group's state, once the reset with this epoch is applied.
+    Describe(GroupName, GroupEpoch),
+    /// The history of a record.
+    Trace(Offset),
+}
+
+impl OffsetsQuery {
+    /// `as_of` is the log time at which the read arrived.
+    pub(crate) fn answer<P: Policy>(
+        &self,
+        as_of: LogTime,
+        local: &LocalReplica<P>,
+    ) -> Result<OffsetsResponse, Refusal> {
+        let (state, assignment) = (local.state_machine(), local.assignment());
+        let (store, log) = (state.offsets(), LogBounds { time: as_of, ..state.bounds() });
+        match self {
+            Self::Describe(group, reset_epoch) if store.reset_epoch(group) < *reset_epoch => {
+                Err(refusal(OffsetsError::NotYetKnown, assignment, group.as_str()))
+            }
+            Self::Describe(group, _) => {
+                Ok(OffsetsResponse::Describe(store.describe(group, log), store.lag(group, log).oldest))
+            }
+            Self::Trace(offset) if !(log.low..log.high).contains(offset) => {
+                Err(OffsetsError::OutOfRange(*offset, log).refusal(refuse::subject(assignment)))
+            }
+            Self::Trace(offset) => Ok(OffsetsResponse::Trace(store.trace(*offset, &assignment.consumer_groups, log))),
+        }
+    }
+}

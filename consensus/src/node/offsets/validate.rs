@@ -1,0 +1,53 @@
+//! Turns a client's write into a log operation of bounded size, or refuses it.
+
+use quorate_proto::groups::{
+    check_member_name, truncate, GroupDirective, GroupName, ACKED_RANGES_MAX, DELIVERED_RANGES_MAX, FAILURE_REASON_MAX,
+    METADATA_MAX, REQUEUED_MAX, RETRIES_MAX,
+};
+use quorate_proto::ids::GroupEpoch;
+use quorate_proto::internal::offsets_operation::Kind;
+use quorate_proto::v1::{ClaimRequest, CommitRequest, RequeueRequest};
+
+use crate::partition::OffsetsError;
+
+/// A claim is proposed only for a group that the directory has announced, so that clients cannot create state that no
+/// deletion would remove. The entry carries the group's directive first, so that must be recent enough (G3).
+pub(super) fn claim(claim: ClaimRequest, directives: &[GroupDirective]) -> Result<Kind, OffsetsError> {
+    let name: GroupName = claim.group.parse()?;
+    check_member_name(&claim.member)?;
+    let grant = claim.grant.filter(|grant| grant.epoch > 0).ok_or(OffsetsError::Invalid("the claim has no grant"))?;
+    let directive = directives.iter().find(|directive| directive.group == name).ok_or(OffsetsError::NotYetKnown)?;
+    if GroupEpoch(grant.epoch) <= directive.reset_epoch {
+        return Err(OffsetsError::Fenced { given: GroupEpoch(grant.epoch), current: directive.reset_epoch });
+    }
+    if directive.deleted {
+        return Err(OffsetsError::NotYetKnown);
+    }
+    Ok(Kind::Claim(ClaimRequest { partition: None, cluster_id: String::new(), ..claim }))
+}
+
+pub(super) fn commit(mut commit: CommitRequest) -> Result<Kind, OffsetsError> {
+    GroupName::parse_or_cursor(&commit.group)?;
+    let counts = [
+        ("bytes of metadata", commit.metadata.as_ref().map_or(0, String::len), METADATA_MAX),
+        ("delivered ranges in one commit", commit.delivered.len(), 2 * DELIVERED_RANGES_MAX),
+        ("nacks in one commit", commit.nacks.len(), 4 * RETRIES_MAX),
+        ("acknowledged ranges in one commit", commit.acks.len(), 2 * ACKED_RANGES_MAX),
+        ("requeued records in one commit", commit.requeued_acks.len(), REQUEUED_MAX),
+    ];
+    if let Some((what, _, limit)) = counts.into_iter().find(|(_, count, limit)| count > limit) {
+        return Err(OffsetsError::Limit(what, limit));
+    }
+    if commit.delivered.iter().any(|range| range.attempt == 0) || commit.nacks.iter().any(|nack| nack.attempt == 0) {
+        return Err(OffsetsError::Invalid("attempts count from 1"));
+    }
+    for nack in &mut commit.nacks {
+        nack.reason = truncate(&nack.reason, FAILURE_REASON_MAX).to_owned();
+    }
+    Ok(Kind::Commit(CommitRequest { partition: None, cluster_id: String::new(), ..commit }))
+}
+
+pub(super) fn requeue(requeue: RequeueRequest) -> Result<Kind, OffsetsError> {
+    requeue.group.parse::<GroupName>()?;
+    Ok(Kind::Requeue(RequeueRequest { partition: None, cluster_id: String::new(), ..requeue }))
+}
