@@ -28,7 +28,8 @@ fn exported() -> MutexGuard<'static, BTreeMap<String, usize>> {
 }
 
 /// Guard that keeps a partition's metrics visible. A series whose first two labels are `topic` and `partition` is
-/// exported only while such a guard exists, because the recorder cannot remove a series.
+/// exported only while such a guard exists, because the recorder cannot remove a series. If its third label is `group`,
+/// it needs a guard for that consumer group.
 #[derive(Debug)]
 pub struct PartitionSeries(String);
 
@@ -36,7 +37,16 @@ impl PartitionSeries {
     /// Exports the series of one partition until the guard is dropped.
     #[must_use]
     pub fn export(topic: &str, partition: u32) -> Self {
-        let labels = format!("topic=\"{topic}\",partition=\"{partition}\"");
+        Self::guard(format!("topic=\"{topic}\",partition=\"{partition}\""))
+    }
+
+    /// Exports the series of one consumer group in one partition until the guard is dropped.
+    #[must_use]
+    pub fn export_group(topic: &str, partition: u32, group: &str) -> Self {
+        Self::guard(format!("topic=\"{topic}\",partition=\"{partition}\",group=\"{group}\""))
+    }
+
+    fn guard(labels: String) -> Self {
         *exported().entry(labels.clone()).or_default() += 1;
         Self(labels)
     }
@@ -57,8 +67,12 @@ fn without_removed_partitions(page: &str) -> String {
         let Some((_, labels)) = line.split_once('{').filter(|(_, labels)| labels.starts_with("topic=")) else {
             return true;
         };
-        // The fourth quotation mark closes the second label.
-        labels.match_indices('"').nth(3).is_none_or(|(end, _)| exported.contains_key(&labels[..=end]))
+        // Each label has two quotation marks.
+        let guarded_labels = if labels.contains("\",group=\"") { 3 } else { 2 };
+        labels
+            .match_indices('"')
+            .nth(2 * guarded_labels - 1)
+            .is_none_or(|(end, _)| exported.contains_key(&labels[..=end]))
     };
     page.split_inclusive('\n').filter(is_exported).collect()
 }
@@ -100,5 +114,14 @@ mod tests {
         assert_eq!(without_removed_partitions(page), page);
         drop(recreated);
         assert_eq!(without_removed_partitions(page), "# TYPE a gauge\nb{phase=\"x\"} 2\n");
+    }
+
+    #[test]
+    fn a_group_series_needs_its_own_guard() {
+        let page = "a{topic=\"u\",partition=\"1\",group=\"g\"} 1\n";
+        let (_partition, group) = (PartitionSeries::export("u", 1), PartitionSeries::export_group("u", 1, "g"));
+        assert_eq!(without_removed_partitions(page), page);
+        drop(group);
+        assert_eq!(without_removed_partitions(page), "");
     }
 }

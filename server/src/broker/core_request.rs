@@ -2,6 +2,7 @@
 
 use quorate_consensus::node::effect::{KeyReport, ProducerReport};
 use quorate_consensus::node::event::{Publish, Resolve};
+use quorate_consensus::node::{OffsetsReport, OffsetsRequest};
 use quorate_host::event_loop::MailboxSender;
 use quorate_proto::entry::KeyToResolve;
 use quorate_proto::ids::{GroupId, Offset, ProducerId, Term};
@@ -50,6 +51,13 @@ pub enum CoreRequest {
         producer: ProducerId,
         /// Receives the producer's state.
         reply: Reply<ProducerReport>,
+    },
+    /// Read or change the state of consumer groups.
+    Offsets {
+        /// The call and its origin.
+        request: Box<OffsetsRequest>,
+        /// Receives the response.
+        reply: Reply<Box<OffsetsReport>>,
     },
     /// Make the outcome of an idempotency key final.
     Resolve {

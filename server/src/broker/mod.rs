@@ -1,4 +1,4 @@
-//! The protocol-neutral interface of a data node: publish, fetch, offset lookup and key outcomes.
+//! The protocol-neutral interface of a data node: publish, fetch, offset lookup, key outcomes and group offsets.
 //!
 //! ```text
 //!   gRPC adapter ──┐                        ┌─► core mailbox   publish, read-index, outcome, resolve
@@ -30,6 +30,7 @@
 
 mod core_request;
 mod fetch;
+mod groups;
 mod offsets;
 mod outcome;
 mod producer;

@@ -20,6 +20,8 @@ use crate::read::partition_view::{PartitionView, TailRead};
 
 /// An outcome waits at most this long for [`KeyOutcome::committed_at`] to be read from disk.
 const DETAILS_TIMEOUT: Duration = Duration::from_millis(100);
+/// The age of a lag is reported as unknown if its record takes longer than this to read.
+const LOG_TIME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Names an idempotency key.
 #[derive(Clone, Debug)]
@@ -102,17 +104,23 @@ impl Broker {
 
     async fn committed_at(&self, view: &PartitionView, report: &KeyReport) -> Option<(Term, LogTime)> {
         let KeyStatus::Committed(offset, _) = report.outcome else { return None };
-        let (batch, _) = StoredBatchView::parse(&self.batch_at(view, offset).await?).ok()?;
+        let (batch, _) = StoredBatchView::parse(&self.batch_at(view, offset, DETAILS_TIMEOUT).await?).ok()?;
         Some((batch.prefix().epoch, batch.prefix().log_time))
     }
 
-    async fn batch_at(&self, view: &PartitionView, offset: Offset) -> Option<Bytes> {
+    /// The log time of a record. `None` if the record was deleted or is slow to read.
+    pub(crate) async fn log_time_at(&self, view: &PartitionView, offset: Offset) -> Option<LogTime> {
+        let (batch, _) = StoredBatchView::parse(&self.batch_at(view, offset, LOG_TIME_TIMEOUT).await?).ok()?;
+        Some(batch.prefix().log_time)
+    }
+
+    async fn batch_at(&self, view: &PartitionView, offset: Offset, timeout: Duration) -> Option<Bytes> {
         match view.read(offset, 1, 0).1 {
             TailRead::Hit(bytes, _) => Some(bytes),
             TailRead::Empty => None,
             TailRead::Miss => {
                 let read = self.backend.catch_up.read_one(view.storage_id, offset);
-                tokio::time::timeout(DETAILS_TIMEOUT, read).await.ok()?.ok()??.buffers.pop()
+                tokio::time::timeout(timeout, read).await.ok()?.ok()??.buffers.pop()
             }
         }
     }

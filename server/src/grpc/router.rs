@@ -1,4 +1,4 @@
-//! Routes the calls of the `Log` service.
+//! Routes the calls of the `Log` and `Offsets` services.
 //!
 //! tonic's generated service buffers every request without a limit, copies every response, and cannot tell when a
 //! response has been written. So `Publish`, `Fetch` and `Subscribe` bypass it, and the unary calls reach it only after
@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use futures::stream;
 use prost::Message;
 use quorate_proto::status::status;
-use quorate_proto::v1::{self, log_server::LogServer};
+use quorate_proto::v1::{self, log_server::LogServer, offsets_server::OffsetsServer};
 use tonic::body::Body;
 use tonic::codec::{Codec, EncodeBody, Streaming};
 use tonic::codegen::{http, BoxFuture, Service};
@@ -22,12 +22,15 @@ use tonic_prost::ProstCodec;
 use super::decoder::{Decoded, RequestDecoder, MESSAGE_MAX, SMALL_MESSAGE_MAX};
 use super::encoder::{self, FetchMessage};
 use super::log::LogService;
+use super::offsets::OffsetsService;
 use super::{convert, identity, publish, subscribe};
 use crate::broker::Broker;
 
 const FETCH: &str = "/quorate.v1.Log/Fetch";
 const SUBSCRIBE: &str = "/quorate.v1.Log/Subscribe";
 const PUBLISH: &str = "/quorate.v1.Log/Publish";
+/// Maximum size of a request to `Offsets`. A commit that changes all of a group's progress is smaller.
+const COMMIT_MESSAGE_MAX: usize = 1 << 20;
 
 /// The whole `Log` service.
 #[derive(Clone)]
@@ -45,7 +48,7 @@ impl LogRouter {
     }
 
     async fn route(self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
-        let Self { broker, mut unary } = self;
+        let Self { broker, unary } = self;
         let (head, body) = request.into_parts();
         let caller = identity::caller(&head.extensions)?;
         match head.uri.path() {
@@ -67,20 +70,29 @@ impl LogRouter {
                 let response = broker.fetch(&caller, &request).await.map_err(status)?;
                 Ok(encoder::response(stream::iter([FetchMessage::from(response).into_response()])))
             }
-            _ => {
-                let mut messages = RequestDecoder::new(body, caller.connection, broker.receive_budget().clone());
-                let length = messages.next_length().await?.ok_or_else(no_message)?;
-                // The receive permit ends here. A publish is charged to its own budget next, or refused.
-                let message = match messages.read_message(length).await? {
-                    Decoded::Message(message, _permit) => message,
-                    Decoded::Refused(_, busy) => return Err(status(*busy)),
-                };
-                drop(messages);
-                let Ok(response) = unary.call(http::Request::from_parts(head, encoder::request_body(message))).await;
-                Ok(response)
-            }
+            _ => call_unary(&broker, unary, http::Request::from_parts(head, body)).await,
         }
     }
+}
+
+/// Reads a request's message within the memory budget, and then passes it to a generated service.
+async fn call_unary(
+    broker: &Broker,
+    mut service: impl Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+    request: http::Request<Body>,
+) -> Result<http::Response<Body>, Status> {
+    let (head, body) = request.into_parts();
+    let connection = identity::caller(&head.extensions)?.connection;
+    let mut messages = RequestDecoder::new(body, connection, broker.receive_budget().clone());
+    let length = messages.next_length().await?.ok_or_else(no_message)?;
+    // The receive permit ends here. A write is charged to its own budget next, or refused.
+    let message = match messages.read_message(length).await? {
+        Decoded::Message(message, _permit) => message,
+        Decoded::Refused(_, busy) => return Err(status(*busy)),
+    };
+    drop(messages);
+    let Ok(response) = service.call(http::Request::from_parts(head, encoder::request_body(message))).await;
+    Ok(response)
 }
 
 impl NamedService for LogRouter {
@@ -99,6 +111,39 @@ impl Service<http::Request<Body>> for LogRouter {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let response = self.clone().route(request);
         Box::pin(async move { Ok(response.await.unwrap_or_else(Status::into_http)) })
+    }
+}
+
+/// The `Offsets` service, whose calls are all unary.
+#[derive(Clone)]
+pub(super) struct OffsetsRouter {
+    broker: Arc<Broker>,
+    unary: OffsetsServer<OffsetsService>,
+}
+
+impl OffsetsRouter {
+    pub fn new(broker: Arc<Broker>) -> Self {
+        let service = OffsetsService { broker: Arc::clone(&broker) };
+        Self { broker, unary: OffsetsServer::new(service).max_decoding_message_size(COMMIT_MESSAGE_MAX) }
+    }
+}
+
+impl NamedService for OffsetsRouter {
+    const NAME: &'static str = <OffsetsServer<OffsetsService> as NamedService>::NAME;
+}
+
+impl Service<http::Request<Body>> for OffsetsRouter {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Self::Error>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let Self { broker, unary } = self.clone();
+        Box::pin(async move { Ok(call_unary(&broker, unary, request).await.unwrap_or_else(Status::into_http)) })
     }
 }
 

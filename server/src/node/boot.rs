@@ -123,6 +123,7 @@ pub(super) fn boot(config: &ServerConfig, client_connections: ConnectionUsage) -
 
     let degraded_after = Duration::from_millis(config.degraded_after_ms);
     let throttle = Throttle::new(config.catch_up_bytes_per_second, degraded_after, clock.now());
+    let (group_lag, lag_samples) = tokio::sync::watch::channel(Vec::new());
     let mut shell = Shell {
         core,
         clock: Arc::clone(&clock),
@@ -136,6 +137,7 @@ pub(super) fn boot(config: &ServerConfig, client_connections: ConnectionUsage) -
         lifecycle: Lifecycle::new(config.drain_timeout(), config.shutdown_timeout()),
         directory_backup: DirectoryBackup::start(config.data_dir.clone()).map_err(no_thread)?,
         metrics: NodeMetrics::register(),
+        group_lag,
         effects,
         follow_ups: Vec::new(),
         wal_requests: Vec::new(),
@@ -156,7 +158,7 @@ pub(super) fn boot(config: &ServerConfig, client_connections: ConnectionUsage) -
     };
     let broker = Arc::new(Broker::new(backend, config.client_limits()));
     let replica = ReplicaService::new(Arc::clone(&broker), storage, data_dir.identity().disk, scrubber);
-    let services = Services { broker, replica, transport, peer_sink, snapshot_receiver };
+    let services = Services { broker, lag_samples, replica, transport, peer_sink, snapshot_receiver };
     Ok(Node { mailbox, shell, services, storage_thread, data_dir })
 }
 

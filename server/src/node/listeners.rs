@@ -5,7 +5,9 @@ use std::sync::Arc;
 use quorate_host::listen::Incoming;
 use quorate_host::transport::{peer_server, server, PeerSink, TransportConfig};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
+use super::metrics::{export_group_lag, LagSample};
 use crate::broker::Broker;
 use crate::grpc::{self, ReplicaService};
 use crate::storage::SnapshotReceiver;
@@ -13,6 +15,7 @@ use crate::storage::SnapshotReceiver;
 /// What the node offers to clients and to peers.
 pub(super) struct Services {
     pub broker: Arc<Broker>,
+    pub lag_samples: watch::Receiver<LagSample>,
     pub replica: ReplicaService,
     pub transport: TransportConfig,
     pub peer_sink: Arc<dyn PeerSink>,
@@ -22,6 +25,7 @@ pub(super) struct Services {
 impl Services {
     /// Serves clients on `client_io`, and peers on the current runtime. A listener for another protocol belongs here.
     pub fn start(self, clients: Incoming, peers: Incoming, client_io: &Handle) {
+        client_io.spawn(export_group_lag(self.lag_samples, Arc::clone(&self.broker)));
         client_io.spawn(grpc::serve(clients, self.broker, self.replica));
         // `server()` enables keep-alive. Otherwise a peer that dies while sending a snapshot would block that replica's
         // next snapshot for 15 minutes.

@@ -1,5 +1,6 @@
 //! The metrics of a data node: this catalogue, the handles per node and per partition, and their refresh schedule.
 
+mod group_lag;
 mod node;
 mod partition;
 mod schedule;
@@ -7,6 +8,7 @@ mod schedule;
 use metrics::Unit;
 use quorate_host::telemetry::{Metric, MetricKind};
 
+pub(super) use group_lag::{export_group_lag, LagSample};
 pub(super) use node::NodeMetrics;
 pub(super) use partition::PartitionMetrics;
 pub(super) use schedule::RefreshSchedule;
@@ -67,6 +69,8 @@ pub(super) const METRICS: &[Metric] = &[
     metric("quorate_keys_looked_up_total", C, Unit::Count, "Keys read from the key index"),
     metric("quorate_key_blocks_rebuilt_total", C, Unit::Count, "Key index blocks rebuilt from key runs"),
     metric("quorate_key_index_failures_total", C, Unit::Count, "Times that the key index was discarded"),
+    metric("quorate_group_lag_records", G, Unit::Count, "Records that a consumer group has not acknowledged"),
+    metric("quorate_group_lag_seconds", G, Unit::Seconds, "Age of a consumer group's oldest unacknowledged record"),
     metric("quorate_wal_queue_bytes", G, Unit::Bytes, "Bytes that wait for their flush"),
     metric("quorate_storage_queue_bytes", G, Unit::Bytes, "Bytes that wait for the storage thread"),
     metric("quorate_tail_cache_bytes", G, Unit::Bytes, "Bytes in tail caches"),

@@ -59,6 +59,7 @@ impl Shell {
             }
             NodeEffect::EndOffsetAnswer { ticket, result } => self.requests.answer_read(ticket, result),
             NodeEffect::KeyAnswer { ticket, result } => self.requests.answer_key(ticket, result),
+            NodeEffect::OffsetsAnswer { ticket, result } => self.requests.answer_offsets(ticket, result),
             NodeEffect::ProducerAnswer { ticket, result } => self.requests.answer_producer(ticket, result),
 
             // Replicas and their read views.

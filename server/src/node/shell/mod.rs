@@ -41,7 +41,7 @@ pub(super) use requests::PendingRequests;
 
 use super::directory_backup::DirectoryBackup;
 use super::events::ShellEvent;
-use super::metrics::NodeMetrics;
+use super::metrics::{LagSample, NodeMetrics};
 use crate::read::catch_up::{LatencySum, PublishLoad};
 use crate::storage::StorageNotice;
 use lifecycle::DrainProgress;
@@ -60,6 +60,7 @@ pub(super) struct Shell {
     pub lifecycle: Lifecycle,
     pub directory_backup: DirectoryBackup,
     pub metrics: NodeMetrics,
+    pub group_lag: tokio::sync::watch::Sender<LagSample>,
     /// Effects that the core has emitted and the shell has not executed yet.
     pub effects: Vec<NodeEffect>,
     /// Events that result from executing effects. The core gets them before the next event from the mailbox.
@@ -156,6 +157,7 @@ impl Shell {
             return;
         }
         self.replicas.refresh_metrics(&self.core, now);
+        self.group_lag.send_replace(self.replicas.sample_group_lag(&self.core, now));
         let (storage, tail_cache) = (self.replicas.storage(), self.replicas.tail_cache_bytes());
         self.metrics.refresh(&self.core.status(now), self.wal.queued_bytes(), storage.queued_bytes(), tail_cache);
         if self.disk.wal_is_suspect() && self.core.all_logs_trusted(now) {

@@ -15,7 +15,7 @@ use quorate_proto::ids::{GroupId, LogIndex, PersistId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::ConfState;
 
-use crate::node::metrics::{PartitionMetrics, RefreshSchedule};
+use crate::node::metrics::{LagSample, PartitionMetrics, RefreshSchedule};
 use crate::read::partition_view::{PartitionView, PartitionViews, TailCacheBudget};
 use crate::storage::{
     checkpoint_index, Checkpoint, IncomingTransfers, KeyIndex, KeyNotice, SnapshotFile, StorageHandle, StorageIds,
@@ -291,6 +291,14 @@ impl HostedReplicas {
                 NodeEvent::KeysFound { group: self.group(id)?, lookup: question, found }
             }
         })
+    }
+
+    /// The lags of the consumer groups in the partitions that this node leads.
+    pub fn sample_group_lag(&self, core: &NodeCore, now: BootTime) -> LagSample {
+        let sample = |(group, replica): (&GroupId, &HostedReplica)| {
+            core.group_lags(*group, now).map(|lags| (Arc::clone(&replica.view), lags))
+        };
+        self.replicas.iter().filter_map(sample).collect()
     }
 
     /// Updates the gauges of the replicas that are due.

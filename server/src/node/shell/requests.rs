@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use quorate_consensus::node::effect::{KeyReport, ProducerReport};
-use quorate_consensus::node::NodeEvent;
+use quorate_consensus::node::{NodeEvent, OffsetsReport};
 use quorate_proto::ids::{GroupId, Offset, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
@@ -40,6 +40,7 @@ pub struct PendingRequests {
     reads: HashMap<Ticket, Reply<(Offset, Term)>>,
     keys: HashMap<Ticket, Reply<KeyReport>>,
     producers: HashMap<Ticket, Reply<ProducerReport>>,
+    offsets: HashMap<Ticket, Reply<Box<OffsetsReport>>>,
     /// Replies that wait for [`Self::deliver`], in the core's order.
     answered: Vec<Delivery>,
     commits: LatencySum,
@@ -68,6 +69,11 @@ impl PendingRequests {
             CoreRequest::DescribeProducer { group, producer, reply } => {
                 self.producers.insert(ticket, reply);
                 NodeEvent::DescribeProducer { ticket, group, producer }
+            }
+            CoreRequest::Offsets { mut request, reply } => {
+                request.ticket = ticket;
+                self.offsets.insert(ticket, reply);
+                NodeEvent::Offsets(request)
             }
             CoreRequest::Resolve { mut resolve, reply } => {
                 resolve.ticket = ticket;
@@ -111,6 +117,11 @@ impl PendingRequests {
     /// Answers a producer lookup.
     pub fn answer_producer(&mut self, ticket: Ticket, result: Result<ProducerReport, Refusal>) {
         self.answered.extend(self.producers.remove(&ticket).map(|reply| delivery(reply, result)));
+    }
+
+    /// Answers a request about consumer groups.
+    pub fn answer_offsets(&mut self, ticket: Ticket, result: Result<Box<OffsetsReport>, Refusal>) {
+        self.answered.extend(self.offsets.remove(&ticket).map(|reply| delivery(reply, result)));
     }
 
     /// Sends the replies. Call it only after all effects have been executed.
