@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use quorate_proto::batch::{
-    stored_len, BatchBuilder, BatchIdentity, BatchOptions, BatchView, Codec, Record, StoredBatchView, StoredPrefix,
-    Suppressed,
+    stored_len, BatchBuilder, BatchIdentity, BatchOptions, BatchView, Codec, Origin, Record, StoredBatchView,
+    StoredPrefix, Suppressed,
 };
 use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryView, KeyToResolve};
 use quorate_proto::file_header::{FileHeader, FileKind};
@@ -86,7 +86,9 @@ fn stored(random: &mut Random) -> Bytes {
         visible: count - suppressed.count(),
         body_len: body.len() as u32,
     };
-    let mut out = prefix.encode(&suppressed).to_vec();
+    let (principal, client_id) = (random.bytes(30), random.bytes(30));
+    let origin = Origin { principal: &principal, client_id: &client_id, ..Origin::default() };
+    let mut out = prefix.encode(&suppressed, &origin).to_vec();
     out.extend_from_slice(&body);
     Bytes::from(out)
 }
@@ -166,6 +168,7 @@ fn read_stored(bytes: &Bytes) -> bool {
     let announced = stored_len(bytes);
     let Ok((view, rest)) = StoredBatchView::parse(bytes) else { return false };
     assert_eq!(announced, Ok(bytes.len() - rest.len()));
+    assert!(view.publication(view.base_offset()).is_some() && view.publication(view.end_offset()).is_none());
     if let Ok(records) = view.records() {
         for (offset, _) in records.map_while(Result::ok) {
             assert!(offset < view.end_offset());

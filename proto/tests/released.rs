@@ -4,12 +4,12 @@
 
 use bytes::Bytes;
 use quorate_proto::batch::{
-    BatchBuilder, BatchIdentity, BatchOptions, Record, StoredBatchView, StoredPrefix, Suppressed,
+    BatchBuilder, BatchIdentity, BatchOptions, Origin, Record, StoredBatchView, StoredPrefix, Suppressed,
 };
 use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryTime, EntryView, KeyToResolve};
 use quorate_proto::file_header::{FileHeader, FileKind};
 use quorate_proto::hash::{key_hash, payload_hash};
-use quorate_proto::ids::{LogIndex, Offset, OperationId, ProducerEpoch, ProducerId, Sequence, Term};
+use quorate_proto::ids::{LogIndex, NodeId, Offset, OperationId, ProducerEpoch, ProducerId, Sequence, Term};
 use quorate_proto::key_run::{self, KeyItem, KeyRun};
 use quorate_proto::time::LogTime;
 
@@ -50,6 +50,7 @@ fn entries_are_as_released() {
         connection: 5,
         operation: OperationId(6),
         received: TIME,
+        leader: NodeId(2),
         ..BatchMeta::default()
     };
     let mut builder = EntryBuilder::new();
@@ -77,9 +78,11 @@ fn stored_batches_are_as_released() {
         visible: 1,
         body_len: body.len() as u32,
     };
-    same("stored", &[prefix.encode(&suppressed), body].concat());
+    let origin = Origin { principal: b"anonymous@127.0.0.1", client_id: b"gw-3", received: TIME, leader: NodeId(2) };
+    same("stored", &[prefix.encode(&suppressed, &origin), body].concat());
     let (read, rest) = StoredBatchView::parse(&released("stored")).unwrap();
     assert!(rest.is_empty());
+    assert_eq!(read.origin(), origin);
     let records: Vec<_> = read.records().unwrap().map(Result::unwrap).collect();
     assert_eq!(records.len(), 1);
     assert_eq!((records[0].0, &records[0].1.value[..]), (Offset(1000), &b"sell 100"[..]));

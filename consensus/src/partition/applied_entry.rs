@@ -30,7 +30,7 @@ pub struct StoredBatch {
     pub base_offset: Offset,
     /// Offset after its last visible record.
     pub end_offset: Offset,
-    /// Base offset, leader epoch, log time, bitmap of suppressed records and checksum (`docs/reference/formats.md`).
+    /// Base offset, leader epoch, log time, origin, suppressed records and checksum (`docs/reference/formats.md`).
     pub prefix: Bytes,
     /// The batch as the producer sent it; shared, not copied.
     pub body: Bytes,

@@ -1,7 +1,7 @@
 //! Applying one committed entry.
 
-use quorate_proto::batch::{BatchView, Descriptor, StoredPrefix, Suppressed};
 use quorate_proto::entry::EntryView;
+use quorate_proto::batch::{BatchView, Descriptor, Origin, StoredPrefix, Suppressed};
 use quorate_proto::ids::{LogIndex, Offset, ProducerId, Term};
 use quorate_proto::key_run::{self, KeyItem};
 
@@ -85,7 +85,8 @@ impl Partition {
             if self.next_offset.0.checked_add(u64::from(batch.count())).is_none_or(|end| end == u64::MAX) {
                 return Err(ApplyError::OffsetsExhausted { index, next: self.next_offset });
             }
-            let outcome = self.apply_batch::<P>(term, &batch, old, &mut new_keys, &mut applied.entry.batches);
+            let origin = part.meta.origin();
+            let outcome = self.apply_batch::<P>(term, &batch, &origin, old, &mut new_keys, &mut applied.entry.batches);
             applied.outcomes.push(outcome);
         }
         applied.key_outcomes.extend(entry.resolves().map(|(_, query)| self.resolve::<P>(&query, old, &mut new_keys)));
@@ -130,6 +131,7 @@ impl Partition {
         &mut self,
         term: Term,
         batch: &BatchView,
+        origin: &Origin<'_>,
         old: &SpilledKeys,
         new_keys: &mut Vec<KeyItem>,
         stored: &mut Vec<StoredBatch>,
@@ -150,7 +152,7 @@ impl Partition {
         let suppressed: u32 = ranges.iter().map(|run| run.count).sum();
         let base_offset = self.next_offset;
         if suppressed < header.count {
-            stored.push(self.store(term, batch, &ranges, suppressed));
+            stored.push(self.store(term, batch, origin, &ranges));
         }
         let result = BatchResult {
             base: id.base_sequence,
@@ -219,7 +221,7 @@ impl Partition {
         (record.not_after.0 != 0 && self.log_time > record.not_after).then_some(SuppressReason::Expired)
     }
 
-    fn store(&mut self, term: Term, batch: &BatchView, ranges: &[OutcomeRange], suppressed: u32) -> StoredBatch {
+    fn store(&mut self, term: Term, batch: &BatchView, origin: &Origin<'_>, ranges: &[OutcomeRange]) -> StoredBatch {
         let mut bitmap = Suppressed::default();
         for run in ranges {
             (run.index..run.index + run.count).for_each(|index| bitmap.mark(index));
@@ -229,10 +231,10 @@ impl Partition {
             epoch: term,
             log_time: self.log_time,
             count: batch.count(),
-            visible: batch.count() - suppressed,
+            visible: batch.count() - bitmap.count(),
             body_len: batch.header().length,
         };
-        let bytes = prefix.encode(&bitmap);
+        let bytes = prefix.encode(&bitmap, origin);
         self.digest = self.digest.chain(&bytes, batch.bytes());
         self.next_offset = prefix.end_offset();
         StoredBatch {

@@ -3,7 +3,7 @@
 //! ```text
 //!   BatchBuilder ──finish──► batch bytes ──► BatchView (server: header, CRC, table; never decompressed)
 //!                                │
-//!                apply puts a stored prefix in front (offsets, epoch, log time, suppressed records)
+//!                apply puts a stored prefix in front (offsets, epoch, log time, origin, suppressed records)
 //!                                ▼
 //!                         StoredBatchView ──records──► (Offset, Record) (consumer)
 //! ```
@@ -27,8 +27,8 @@ pub use header::{
 };
 pub use record::Record;
 pub use stored::{
-    stored_len, StoredBatchView, StoredPrefix, StoredRecords, Suppressed, STORED_MAGIC, STORED_PREFIX_LEN,
-    STORED_VERSION,
+    stored_len, Origin, StoredBatchView, StoredPrefix, StoredRecords, Suppressed, STORED_MAGIC, STORED_PREFIX_LEN,
+    STORED_PREFIX_MAX, STORED_VERSION,
 };
 pub use view::{BatchView, Records};
 

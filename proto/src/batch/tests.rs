@@ -115,6 +115,7 @@ proptest! {
         records in prop::collection::vec(any_record(), 1..20),
         marks in prop::collection::vec(any::<bool>(), 20),
         base in 0u64..1 << 40,
+        (principal, client_id) in ("[a-z@.]{0,256}", "[a-z-]{0,256}"),
         place in any::<prop::sample::Index>(),
         bit in 0u8..8,
     ) {
@@ -129,7 +130,8 @@ proptest! {
             visible: records.len() as u32 - suppressed.count(),
             body_len: batch.len() as u32,
         };
-        let mut stored = prefix.encode(&suppressed).to_vec();
+        let origin = Origin { principal: principal.as_bytes(), client_id: client_id.as_bytes(), received: LogTime(98), leader: crate::ids::NodeId(2) };
+        let mut stored = prefix.encode(&suppressed, &origin).to_vec();
         stored.extend_from_slice(&batch);
         let length = stored.len();
         stored.extend_from_slice(b"rest");
@@ -138,6 +140,7 @@ proptest! {
         let (view, rest) = StoredBatchView::parse(&stored).unwrap();
         prop_assert_eq!(&rest[..], b"rest");
         prop_assert_eq!(view.prefix(), &prefix);
+        prop_assert_eq!(view.origin(), origin);
         let expected: Vec<_> = (0..records.len())
             .filter(|i| !suppressed.is_marked(*i as u32))
             .enumerate()
@@ -152,6 +155,36 @@ proptest! {
         prop_assert!(StoredBatchView::parse(&Bytes::from(damaged)).is_err());
         prop_assert!(StoredBatchView::parse(&stored.slice(..place.index(length))).is_err());
     }
+}
+
+#[test]
+fn a_publication_has_the_sequence_number_of_its_record_despite_suppressed_ones() {
+    let stored = |producer| {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        (0..4).for_each(|_| builder.push(&Record::default()).unwrap());
+        let identity = BatchIdentity { producer, epoch: ProducerEpoch(2), base_sequence: Sequence(100) };
+        let body = builder.finish(if producer == ProducerId::NONE { BatchIdentity::default() } else { identity });
+        let mut suppressed = Suppressed::default();
+        [0, 2].into_iter().for_each(|index| suppressed.mark(index));
+        let (base_offset, body_len) = (Offset(10), body.len() as u32);
+        let prefix = StoredPrefix { base_offset, epoch: Term(3), log_time: LogTime(9), count: 4, visible: 2, body_len };
+        let origin =
+            Origin { principal: b"alice", client_id: b"gw", received: LogTime(8), leader: crate::ids::NodeId(5) };
+        StoredBatchView::parse(&[prefix.encode(&suppressed, &origin), body].concat().into()).unwrap().0
+    };
+    let batch = stored(ProducerId(7));
+    let sequences = [9, 10, 11, 12].map(|offset| batch.publication(Offset(offset)).map(|found| found.sequence));
+    assert_eq!(sequences, [None, Some(101), Some(103), None]);
+    let anonymous = crate::v1::Publication {
+        principal: "alice".into(),
+        client_id: "gw".into(),
+        received_at_us: 8,
+        log_time_us: 9,
+        leader_epoch: 3,
+        leader_node: 5,
+        ..Default::default()
+    };
+    assert_eq!(stored(ProducerId::NONE).publication(Offset(11)), Some(anonymous));
 }
 
 #[test]

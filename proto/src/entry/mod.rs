@@ -10,8 +10,8 @@ mod resolve;
 
 use bytes::Bytes;
 
-use crate::batch::Priority;
-use crate::ids::{FeatureLevel, Offset, OperationId};
+use crate::batch::{Origin, Priority};
+use crate::ids::{FeatureLevel, NodeId, Offset, OperationId};
 use crate::le::{array, i64_at, len_u32, u16_at, u32_at, u64_at};
 use crate::limits::{BATCH_MAX, ENTRY_BATCHES_MAX, ENTRY_MAX, NAME_MAX};
 use crate::time::LogTime;
@@ -29,7 +29,7 @@ pub const FIRST_LEVEL: FeatureLevel = FeatureLevel(1);
 /// Length of the header, in bytes.
 pub const ENTRY_HEADER_LEN: usize = 32;
 /// Length of one batch's metadata without its principal and client ID, in bytes.
-pub const BATCH_META_LEN: usize = 48;
+pub const BATCH_META_LEN: usize = 56;
 
 const COVERED: usize = 8;
 const FLAG_CLOCK_JUMPED: u16 = 1;
@@ -68,6 +68,17 @@ pub struct BatchMeta {
     pub operation: OperationId,
     /// Cluster time when the leader admitted it.
     pub received: LogTime,
+    /// The node of the leader that admitted and proposed it.
+    pub leader: NodeId,
+}
+
+impl BatchMeta {
+    /// The part that is stored with the batch.
+    #[must_use]
+    pub fn origin(&self) -> Origin<'_> {
+        let (principal, client_id) = (truncate_name(&self.principal), truncate_name(&self.client_id));
+        Origin { principal, client_id, received: self.received, leader: self.leader }
+    }
 }
 
 /// An entry is invalid. A replica that must apply such an entry stops, because skipping it would make it diverge.
@@ -202,6 +213,7 @@ fn put_meta(out: &mut Vec<u8>, meta: &BatchMeta, length: usize) {
     out.extend_from_slice(&meta.operation.to_bytes());
     out.extend_from_slice(&meta.received.0.to_le_bytes());
     out.extend_from_slice(&[meta.priority.number(), 0, 0, 0, 0, 0, 0, 0]);
+    out.extend_from_slice(&meta.leader.0.to_le_bytes());
     out.extend_from_slice(principal);
     out.extend_from_slice(client_id);
 }
@@ -351,6 +363,7 @@ impl EntryView {
             priority: Priority::from_number(bytes[at + 40]).expect("parse checked the priority"),
             operation: OperationId(u128::from_be_bytes(array(bytes, at + 16))),
             received: LogTime(i64_at(bytes, at + 32)),
+            leader: NodeId(u64_at(bytes, at + 48)),
         };
         (meta, end)
     }

@@ -16,6 +16,7 @@ fn any_meta() -> impl Strategy<Value = BatchMeta> {
             priority,
             operation: OperationId(operation),
             received: LogTime(received),
+            leader: NodeId(!connection),
         },
     )
 }

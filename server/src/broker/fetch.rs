@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_consensus::node::effect::View;
-use quorate_proto::batch::{BadBatch, Record, StoredBatchView, DESCRIPTOR_LEN};
+use quorate_proto::batch::{BadBatch, Record, StoredBatchView, DESCRIPTOR_LEN, STORED_PREFIX_MAX};
 use quorate_proto::ids::{Offset, Term};
+use quorate_proto::limits::BATCH_MAX;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use tokio::time::Instant;
@@ -28,6 +29,8 @@ const MAX_WAIT: Duration = Duration::from_secs(30);
 const BACKOFF_DELAY: Duration = Duration::from_millis(100);
 /// Largest response of batches. It fits the 4 MiB receive limit of a stock gRPC client.
 const MAX_BATCH_BYTES: usize = (4 << 20) - (64 << 10);
+// The first batch is returned whatever its size.
+const _: () = assert!(STORED_PREFIX_MAX + BATCH_MAX <= MAX_BATCH_BYTES);
 /// Largest response of decoded records, which are a little larger than their batches.
 const MAX_RECORD_BYTES: usize = 3 << 20;
 /// Most bytes copied from the tail cache at once, unless `min_bytes` is larger.
@@ -298,7 +301,7 @@ fn out_of_range(view: &PartitionView, offset: Offset, state: View) -> Refusal {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::batch::{StoredPrefix, Suppressed};
+    use quorate_proto::batch::{Origin, StoredPrefix, Suppressed};
 
     use super::*;
     use crate::broker::tests::batch;
@@ -310,7 +313,7 @@ mod tests {
             let (base_offset, body_len) = (Offset(offset), u32::try_from(body.len()).unwrap());
             let prefix =
                 StoredPrefix { base_offset, epoch: Term(3), log_time: LogTime(9), count: 1, visible: 1, body_len };
-            [&prefix.encode(&Suppressed::default())[..], &body].concat()
+            [&prefix.encode(&Suppressed::default(), &Origin::default())[..], &body].concat()
         };
         let (payload, next) = decode(vec![[stored(0), stored(1)].concat().into()], Offset(0), 1).unwrap();
         assert!(matches!(payload, FetchPayload::Records(records) if records.len() == 1));

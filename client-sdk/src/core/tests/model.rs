@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_proto::batch::{BatchView, StoredPrefix, Suppressed};
+use quorate_proto::batch::{BatchView, Origin, StoredPrefix, Suppressed};
 use quorate_proto::ids::{Offset, ProducerId, ProducerSession, Term};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
@@ -86,7 +86,7 @@ impl Partition {
             visible: header.count,
             body_len: header.length,
         };
-        let stored = [prefix.encode(&Suppressed::default()), bytes.clone()].concat();
+        let stored = [prefix.encode(&Suppressed::default(), &Origin::default()), bytes.clone()].concat();
         self.stored.push((first, first + u64::from(header.count), stored.into()));
         Ok(receipt(first, header.count, false))
     }

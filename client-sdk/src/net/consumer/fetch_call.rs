@@ -119,7 +119,7 @@ pub(crate) fn parse_batches(mut stored: impl Buf) -> Result<Vec<StoredBatchView>
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, Record, StoredPrefix, Suppressed};
+    use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, Origin, Record, StoredPrefix, Suppressed};
     use quorate_proto::ids::{Offset, Term};
     use quorate_proto::time::LogTime;
     use quorate_proto::v1::fetch_response::Payload;
@@ -132,7 +132,7 @@ mod tests {
         let batch = builder.finish(BatchIdentity::default());
         let (base_offset, body_len) = (Offset(offset), u32::try_from(batch.len()).unwrap());
         let prefix = StoredPrefix { base_offset, epoch: Term(1), log_time: LogTime(1), count: 1, visible: 1, body_len };
-        [prefix.encode(&Suppressed::default()), batch].concat()
+        [prefix.encode(&Suppressed::default(), &Origin::default()), batch].concat()
     }
 
     fn message(payload: Payload) -> Bytes {

@@ -46,7 +46,8 @@ impl Publisher {
                 local.election_timings().on_publish_admitted(ctx.now);
                 date_outage(&header, local, ctx);
                 self.stalls.on_admitted(local.raft().term(), ctx.now);
-                self.pipeline.push(to_request(publish, header, local.next_entry_time(ctx).log_time));
+                let received = local.next_entry_time(ctx).log_time;
+                self.pipeline.push(to_request(publish, header, received, ctx.config.hello.node));
             }
             Ok(Accepted::Duplicate(header, receipt)) => {
                 date_outage(&header, local, ctx);
@@ -278,9 +279,9 @@ fn durable_on<P: Policy>(index: LogIndex, matched: &[(ReplicaId, LogIndex)], loc
     nodes
 }
 
-fn to_request(publish: Publish, header: BatchHeader, received: LogTime) -> Request {
+fn to_request(publish: Publish, header: BatchHeader, received: LogTime, leader: NodeId) -> Request {
     let Publish { ticket, batch, principal, client_id, connection, operation, .. } = publish;
-    let meta = BatchMeta { principal, client_id, connection, priority: header.priority, operation, received };
+    let meta = BatchMeta { principal, client_id, connection, priority: header.priority, operation, received, leader };
     Request { ticket, header, meta, batch }
 }
 

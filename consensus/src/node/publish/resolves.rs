@@ -50,6 +50,7 @@ impl Resolver {
         match self.admit(&request, local, ctx) {
             Ok(KeyStatus::Unseen) => {
                 request.meta.received = now;
+                request.meta.leader = ctx.config.hello.node;
                 self.queued.push(request);
             }
             Ok(known) => answer(request.ticket, known, local, ctx),

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use quorate_consensus::node::effect::{AppliedEntry, StoredBatch, View};
 use quorate_host::clock::ManualClock;
 use quorate_host::event_loop::{mailbox, Mailbox};
-use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, BatchView, Record, StoredPrefix, Suppressed};
+use quorate_proto::batch::{
+    BatchBuilder, BatchIdentity, BatchOptions, BatchView, Origin, Record, StoredPrefix, Suppressed,
+};
 use quorate_proto::control::{Assignment, Role};
 use quorate_proto::ids::{
     ConfigVersion, LogIndex, Offset, PartitionNo, ProducerEpoch, ProducerId, ReplicaId, Sequence, TopicId,
@@ -150,7 +152,7 @@ impl Node {
         let stored = StoredBatch {
             base_offset: Offset(base),
             end_offset: prefix.end_offset(),
-            prefix: prefix.encode(&Suppressed::default()),
+            prefix: prefix.encode(&Suppressed::default(), &Origin::default()),
             body: batch.bytes().clone(),
         };
         let entry = AppliedEntry {
