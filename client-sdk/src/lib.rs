@@ -25,6 +25,8 @@ pub use crate::net::{
 };
 #[cfg(feature = "net")]
 pub use crate::net::{GroupPartition, GroupResetReport, GroupStatus, OffsetChange, PartitionProgress, ResetTarget};
+#[cfg(feature = "net")]
+pub use crate::net::{KeyTrace, RecordTrace};
 pub use quorate_proto::batch::Codec;
 pub use quorate_proto::control::{Retention, RetentionChange};
 pub use quorate_proto::ids::{ClusterId, NodeId, Offset, PartitionNo, Term, TopicId};

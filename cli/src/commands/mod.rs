@@ -1,7 +1,7 @@
 //! The command line: `quorate <noun> <verb>`. Each command has a module with its arguments and its handler.
 //!
 //! - Processes: `server`, `observer`, `config`. `quorate dev` is in [`crate::dev`].
-//! - Records: `produce`, `consume`, `outcome` (which also has `resolve`).
+//! - Records: `produce`, `consume`, `outcome` (which also has `resolve`), `trace`.
 //! - Consumer groups: `group`, `dlq`.
 //! - Administration: `topic`, `partition`, `node`, `leader`, `replica`, `task`, `cluster`, `audit`.
 //! - Diagnosis and testing: `why`, `slo`, `verify`, `chaos`, `bench`.
@@ -26,6 +26,7 @@ pub mod server;
 mod slo;
 mod task;
 mod topic;
+mod trace;
 mod verify;
 mod why;
 
@@ -103,6 +104,8 @@ enum Command {
     /// Decide a record's outcome permanently: committed or void
     #[command(after_help = outcome::RESOLVE_HELP)]
     Resolve(outcome::KeyArgs),
+    /// Show who published a record, and what each consumer group did with it
+    Trace(trace::TraceArgs),
     /// Manage the cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -164,6 +167,7 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
         Command::Group(command) => block_on(group::run(command, global, output)),
         Command::Outcome(args) => block_on(outcome::outcome(args, global, output)),
         Command::Resolve(args) => block_on(outcome::resolve(args, global, output)),
+        Command::Trace(args) => block_on(trace::run(args, global, output)),
         Command::Cluster(command) => block_on(cluster::run(command, global, output)),
         Command::Verify(args) => match &args.data_dir {
             Some(dir) => verify::offline(dir, args.wal_dir.as_deref(), output),

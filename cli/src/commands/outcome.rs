@@ -44,22 +44,22 @@ Examples:
 #[derive(Debug, Args)]
 pub struct KeyArgs {
     /// Topic: [namespace/]name
-    topic: String,
+    pub topic: String,
     /// The record's idempotency key
-    idempotency_key: String,
+    pub idempotency_key: String,
     /// Its record key, which selects the partition to ask first. The other partitions are asked too
     #[arg(long, value_name = "RECORD_KEY")]
-    key: Option<String>,
+    pub key: Option<String>,
     /// A time before the record was first sent: 2026-01-31T09:30:00Z, or how long ago (3h). Needed only if the
     /// partition has already evicted keys
     #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
-    created_at: Option<i64>,
+    pub created_at: Option<i64>,
 }
 
 pub async fn outcome(args: KeyArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let query = KeyQuery::new(args, global).await?;
     let found = query.look_up_all_partitions().await?;
-    Ok(query.show(&found, output))
+    Ok(query.show(&found, output).into())
 }
 
 pub async fn resolve(args: KeyArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
@@ -68,7 +68,7 @@ pub async fn resolve(args: KeyArgs, global: &GlobalArgs, output: &Output) -> Res
         // Void nothing if some partition has the record or cannot rule it out.
         let found = query.look_up_all_partitions().await?;
         if !matches!(found, KeyOutcome::NotSeenYet { .. } | KeyOutcome::Voided { .. }) {
-            return Ok(query.show(&found, output));
+            return Ok(query.show(&found, output).into());
         }
     }
     let mut decided = query.lookup(None).resolve().await?;
@@ -76,10 +76,11 @@ pub async fn resolve(args: KeyArgs, global: &GlobalArgs, output: &Output) -> Res
         // The record key may be missing or mistyped, so a copy may be in flight to any partition.
         decided = merge_outcomes(decided, query.lookup(None).resolve_in_other_partitions().await?);
     }
-    Ok(query.show(&decided, output))
+    Ok(query.show(&decided, output).into())
 }
 
-struct KeyQuery<'a> {
+/// Looks up one idempotency key, and prints the answer.
+pub struct KeyQuery<'a> {
     args: KeyArgs,
     global: &'a GlobalArgs,
     client: Client,
@@ -87,11 +88,15 @@ struct KeyQuery<'a> {
 }
 
 impl<'a> KeyQuery<'a> {
-    async fn new(args: KeyArgs, global: &'a GlobalArgs) -> Result<Self, CliError> {
+    pub async fn new(args: KeyArgs, global: &'a GlobalArgs) -> Result<Self, CliError> {
         let client = client(global).await?;
         let find = async { Ok(client.list_partitions(&args.topic).await?) };
         let partitions = with_timeout(global, "topic lookup", find).await?.len();
         Ok(Self { args, global, client, partitions })
+    }
+
+    pub fn into_client(self) -> Client {
+        self.client
     }
 
     /// A lookup that ends after `limit`, and with `--timeout` at the latest.
@@ -109,7 +114,7 @@ impl<'a> KeyQuery<'a> {
     }
 
     /// The answer of the partition that the keys select, unless another one has the record or cannot rule it out.
-    async fn look_up_all_partitions(&self) -> Result<KeyOutcome, CliError> {
+    pub async fn look_up_all_partitions(&self) -> Result<KeyOutcome, CliError> {
         let elsewhere = self.lookup(Some(OTHER_PARTITIONS_TIMEOUT));
         let others = tokio::spawn(async move { elsewhere.outcome_in_other_partitions().await });
         let found = self.lookup(None).outcome().await?;
@@ -125,7 +130,7 @@ impl<'a> KeyQuery<'a> {
     }
 
     /// Whether the record is committed in another partition than the one that `--key` selects.
-    fn has_other_record_key(&self, outcome: &KeyOutcome) -> bool {
+    pub fn has_other_record_key(&self, outcome: &KeyOutcome) -> bool {
         let selected = || {
             let name: TopicName = self.args.topic.parse().ok()?;
             let routes = self.client.routes();
@@ -134,7 +139,7 @@ impl<'a> KeyQuery<'a> {
         matches!(outcome, KeyOutcome::Committed { .. }) && selected().is_some_and(|own| own != outcome.partition())
     }
 
-    fn show(&self, outcome: &KeyOutcome, output: &Output) -> ExitCode {
+    pub fn show(&self, outcome: &KeyOutcome, output: &Output) -> Exit {
         if output.json {
             output.json(&self.json(outcome));
         } else {
@@ -143,7 +148,7 @@ impl<'a> KeyQuery<'a> {
             output.line(&format!("{}: {answer}", outcome_name(outcome)));
             output.note(&advice);
         }
-        exit(outcome).into()
+        exit(outcome)
     }
 
     fn json(&self, outcome: &KeyOutcome) -> Value {

@@ -129,7 +129,12 @@ impl Text {
     /// Adds a value after its label.
     pub fn field(&mut self, label: &str, text: &str) {
         const WIDTH: usize = 17;
-        self.wrapped(&format!("  {label:<WIDTH$}"), &" ".repeat(WIDTH + 2), text);
+        self.column(&format!("  {label:<WIDTH$}"), text);
+    }
+
+    /// Adds text in a column to the right of `left`, which must be shorter than a line.
+    pub fn column(&mut self, left: &str, text: &str) {
+        self.wrapped(left, &" ".repeat(left.chars().count()), text);
     }
 
     /// Adds a line that is not wrapped.

@@ -18,9 +18,10 @@ use super::routing::route_watch::{watch_observer, RouteState, Watchers};
 use super::transport::channels::Channels;
 use super::{Admin, ConsumerBuilder, KeyLookup, ProducerBuilder, StartAt};
 use crate::core::routes::RouteTable;
+use crate::net::trace::{trace, RecordTrace};
 
-/// Default timeout of an offset lookup, including the wait for a leader.
-const LIST_OFFSET_TIMEOUT: Duration = Duration::from_secs(15);
+/// Default timeout of an offset lookup or a trace, including the wait for a leader.
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// Highest protocol version that this client supports.
 const PROTOCOL_VERSION: u32 = 1;
 
@@ -229,7 +230,7 @@ impl Client {
     /// # Errors
     /// The server's refusal; `UNREACHABLE`, `NO_LEADER` or `DEADLINE` if no leader responded within 15 s.
     pub async fn list_offset(&self, topic: &str, partition: PartitionNo, at: StartAt) -> Result<Offset, Refusal> {
-        self.list_offset_with_timeout(topic, partition, at, LIST_OFFSET_TIMEOUT).await
+        self.list_offset_with_timeout(topic, partition, at, READ_TIMEOUT).await
     }
 
     /// Like [`Self::list_offset`], with a custom timeout.
@@ -246,5 +247,32 @@ impl Client {
         let topic = self.context.topic_with_timeout(topic, timeout).await?;
         let mut path = LeaderClient::new(Arc::clone(&self.context), &topic, partition)?;
         path.list_offset(at, timeout).await
+    }
+
+    /// Returns who published a record, which leader committed it, and what each consumer group did with it. This is a
+    /// linearizable read. [`KeyLookup::trace`] finds the record by its idempotency key instead.
+    ///
+    /// Cancellation: safe.
+    ///
+    /// # Errors
+    /// `OFFSET_OUT_OF_RANGE` if the record does not exist or retention has deleted it; otherwise as
+    /// [`Self::list_offset`].
+    pub async fn trace(&self, topic: &str, partition: PartitionNo, offset: Offset) -> Result<RecordTrace, Refusal> {
+        self.trace_with_timeout(topic, partition, offset, READ_TIMEOUT).await
+    }
+
+    /// Like [`Self::trace`], with a custom timeout.
+    ///
+    /// # Errors
+    /// As [`Self::trace`].
+    pub async fn trace_with_timeout(
+        &self,
+        topic: &str,
+        partition: PartitionNo,
+        offset: Offset,
+        timeout: Duration,
+    ) -> Result<RecordTrace, Refusal> {
+        let topic = self.context.topic_with_timeout(topic, timeout).await?;
+        trace(&mut LeaderClient::new(Arc::clone(&self.context), &topic, partition)?, offset, timeout).await
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! - `client`, `context`: the entry point, and the state that all its handles share.
 //! - `producer`, `consumer`, `admin`, `outcome`: the four APIs. [`blocking`] wraps them for synchronous programs.
+//! - `trace`: the origin and the delivery history of one record.
 //! - `routing`, `transport`: finding leaders, and gRPC connections.
 
 mod admin;
@@ -15,6 +16,7 @@ mod routing;
 mod start_at;
 #[cfg(test)]
 mod tests;
+mod trace;
 mod transport;
 
 pub use admin::cluster::Admin;
@@ -27,3 +29,4 @@ pub use outcome::key_lookup::{KeyLookup, SendError, Unresolved};
 pub use producer::handle::{DeliveryFuture, Producer, ProducerBuilder, TrySendError};
 pub use producer::resume::{LastCommitted, ResumePoint};
 pub use start_at::StartAt;
+pub use trace::{KeyTrace, RecordTrace};

@@ -1,7 +1,7 @@
 //! Applying one committed entry.
 
-use quorate_proto::entry::EntryView;
 use quorate_proto::batch::{BatchView, Descriptor, Origin, StoredPrefix, Suppressed};
+use quorate_proto::entry::EntryView;
 use quorate_proto::ids::{LogIndex, Offset, ProducerId, Term};
 use quorate_proto::key_run::{self, KeyItem};
 

@@ -55,6 +55,8 @@ pub const METADATA_MAX: usize = 4_096;
 pub const TRACE_HISTORY_DEFAULT: u64 = 1 << 20;
 /// Maximum size of a partition's delivery history, in bytes. The history is part of every checkpoint.
 pub const TRACE_HISTORY_MAX: u64 = 8 << 20;
+/// A trace has at most this many events per group: the latest ones.
+pub const TRACE_EVENTS_MAX: usize = 200;
 
 /// The longest prefix of `text` that has at most `max` bytes and ends between two characters.
 #[must_use]

@@ -249,13 +249,32 @@ impl Broker {
             TailRead::Empty => Ok(None),
             // Segments hold only applied records, so the read may safely pass the high watermark that was sampled.
             TailRead::Miss => {
-                self.backend.catch_up.read(view.storage_id, offset, limit).await.map_err(|error| match error {
-                    // Retention deleted the segment after the view was sampled.
-                    StorageError::BelowFirst { .. } => out_of_range(view, offset, view.view()),
-                    error => unreadable(view, &format!("at {offset}"), &error),
-                })
+                let read = self.backend.catch_up.read(view.storage_id, offset, limit).await;
+                read.map_err(|error| read_failed(view, offset, &error))
             }
         }
+    }
+
+    /// Reads the batch that holds `offset`, from the tail cache or the segments. The caller checks the fence afterwards.
+    pub(super) async fn batch_at(&self, view: &PartitionView, offset: Offset) -> Result<StoredBatchView, Refusal> {
+        let stored = match view.read(offset, 1, 0).1 {
+            TailRead::Hit(bytes, _) => Some(bytes),
+            TailRead::Empty => None,
+            TailRead::Miss => {
+                let read = self.backend.catch_up.read_one(view.storage_id, offset).await;
+                read.map_err(|error| read_failed(view, offset, &error))?.and_then(|mut read| read.buffers.pop())
+            }
+        };
+        let stored = stored.ok_or_else(|| out_of_range(view, offset, view.view()))?;
+        Ok(StoredBatchView::parse(&stored).map_err(|bad| corrupt_batch(view, &bad))?.0)
+    }
+}
+
+fn read_failed(view: &PartitionView, offset: Offset, error: &StorageError) -> Refusal {
+    match error {
+        // Retention deleted the segment after the view was sampled.
+        StorageError::BelowFirst { .. } => out_of_range(view, offset, view.view()),
+        error => unreadable(view, &format!("at {offset}"), error),
     }
 }
 

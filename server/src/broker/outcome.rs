@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_consensus::node::effect::KeyReport;
 use quorate_consensus::node::event::Resolve;
 use quorate_consensus::partition::KeyStatus;
-use quorate_proto::batch::StoredBatchView;
+use quorate_proto::batch::StoredPrefix;
 use quorate_proto::entry::{BatchMeta, KeyToResolve};
 use quorate_proto::hash::key_hash;
 use quorate_proto::ids::{Offset, OperationId, Term, Ticket};
@@ -16,7 +16,7 @@ use quorate_proto::time::LogTime;
 use super::core_request::CoreRequest;
 use super::request::{entry_name, Caller, PartitionRef, DEFAULT_TIMEOUT};
 use super::Broker;
-use crate::read::partition_view::{PartitionView, TailRead};
+use crate::read::partition_view::PartitionView;
 
 /// An outcome waits at most this long for [`KeyOutcome::committed_at`] to be read from disk.
 const DETAILS_TIMEOUT: Duration = Duration::from_millis(100);
@@ -104,24 +104,17 @@ impl Broker {
 
     async fn committed_at(&self, view: &PartitionView, report: &KeyReport) -> Option<(Term, LogTime)> {
         let KeyStatus::Committed(offset, _) = report.outcome else { return None };
-        let (batch, _) = StoredBatchView::parse(&self.batch_at(view, offset, DETAILS_TIMEOUT).await?).ok()?;
-        Some((batch.prefix().epoch, batch.prefix().log_time))
+        let prefix = self.prefix_at(view, offset, DETAILS_TIMEOUT).await?;
+        Some((prefix.epoch, prefix.log_time))
     }
 
     /// The log time of a record. `None` if the record was deleted or is slow to read.
     pub(crate) async fn log_time_at(&self, view: &PartitionView, offset: Offset) -> Option<LogTime> {
-        let (batch, _) = StoredBatchView::parse(&self.batch_at(view, offset, LOG_TIME_TIMEOUT).await?).ok()?;
-        Some(batch.prefix().log_time)
+        Some(self.prefix_at(view, offset, LOG_TIME_TIMEOUT).await?.log_time)
     }
 
-    async fn batch_at(&self, view: &PartitionView, offset: Offset, timeout: Duration) -> Option<Bytes> {
-        match view.read(offset, 1, 0).1 {
-            TailRead::Hit(bytes, _) => Some(bytes),
-            TailRead::Empty => None,
-            TailRead::Miss => {
-                let read = self.backend.catch_up.read_one(view.storage_id, offset);
-                tokio::time::timeout(timeout, read).await.ok()?.ok()??.buffers.pop()
-            }
-        }
+    async fn prefix_at(&self, view: &PartitionView, offset: Offset, timeout: Duration) -> Option<StoredPrefix> {
+        let batch = tokio::time::timeout(timeout, self.batch_at(view, offset)).await.ok()?.ok()?;
+        Some(*batch.prefix())
     }
 }

@@ -19,6 +19,7 @@ use crate::core::key_outcome::KeyOutcome;
 use crate::core::routes::TopicRoutes;
 use crate::net::context::ClientContext;
 use crate::net::routing::leader_client::{CallError, LeaderClient};
+use crate::net::trace::{trace, KeyTrace};
 
 /// Default timeout of a lookup.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -103,10 +104,30 @@ impl KeyLookup {
     /// # Errors
     /// `UNKNOWN_TOPIC`, `INVALID_ARGUMENT`, or another permanent refusal.
     pub async fn outcome(&self) -> Result<KeyOutcome, Refusal> {
+        self.outcome_from(&mut self.leader_client().await?, Instant::now() + self.timeout).await
+    }
+
+    /// Looks up the record as [`Self::outcome`] does, and traces it if it is committed.
+    ///
+    /// Cancellation: safe.
+    ///
+    /// # Errors
+    /// As [`Self::outcome`] and [`crate::Client::trace`].
+    pub async fn trace(&self) -> Result<KeyTrace, Refusal> {
         let mut leader = self.leader_client().await?;
         let deadline = Instant::now() + self.timeout;
-        let response = match self.key_creation(&mut leader, deadline).await {
-            Ok(created_at) => self.query(&mut leader, created_at, deadline).await,
+        match self.outcome_from(&mut leader, deadline).await? {
+            KeyOutcome::Committed { offset, .. } => {
+                let left = deadline.saturating_duration_since(Instant::now());
+                Ok(KeyTrace::Found(Box::new(trace(&mut leader, offset, left).await?)))
+            }
+            outcome => Ok(KeyTrace::NotFound(outcome)),
+        }
+    }
+
+    async fn outcome_from(&self, leader: &mut LeaderClient, deadline: Instant) -> Result<KeyOutcome, Refusal> {
+        let response = match self.key_creation(leader, deadline).await {
+            Ok(created_at) => self.query(leader, created_at, deadline).await,
             Err(why) => Err(why),
         };
         into_outcome(leader.partition, response)

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_proto::groups::{GroupName, OffsetSet, TRACE_HISTORY_DEFAULT};
+use quorate_proto::groups::{GroupName, OffsetSet, TRACE_EVENTS_MAX, TRACE_HISTORY_DEFAULT};
 use quorate_proto::ids::Offset;
 use quorate_proto::internal::{HistoryEvent, HistorySlice, OffsetsState};
 use quorate_proto::time::LogTime;
@@ -20,8 +20,6 @@ use quorate_proto::v1::{TraceEvent, TraceEventKind};
 const SLICE_DURATION: Duration = Duration::from_secs(1);
 /// A slice is closed once it has this many ranges.
 const SLICE_RANGES_MAX: usize = 1_024;
-/// A trace has at most this many events per group.
-const TRACE_EVENTS_MAX: usize = 200;
 
 /// Something that happened to a set of records.
 #[derive(Clone, Debug, PartialEq)]

@@ -5,6 +5,7 @@ mod offsets;
 mod oversize;
 mod publish;
 mod quotas;
+mod trace;
 
 use std::pin::pin;
 
@@ -152,7 +153,7 @@ impl Node {
         let stored = StoredBatch {
             base_offset: Offset(base),
             end_offset: prefix.end_offset(),
-            prefix: prefix.encode(&Suppressed::default(), &Origin::default()),
+            prefix: prefix.encode(&Suppressed::default(), &Origin { principal: b"alice", ..Origin::default() }),
             body: batch.bytes().clone(),
         };
         let entry = AppliedEntry {

@@ -1,0 +1,283 @@
+//! A record's trace as text and as JSON.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_client::RecordTrace;
+use quorate_proto::groups::TRACE_EVENTS_MAX;
+use quorate_proto::ids::ProducerId;
+use quorate_proto::time::human_duration;
+use quorate_proto::v1::{GroupTrace, RecordState, TraceEvent, TraceEventKind as Kind};
+use serde_json::{json, Value};
+
+use crate::support::output::{escape, plural, Text};
+use crate::support::time::format_timestamp;
+
+/// A trace with the names that the leader's answer lacks.
+pub struct Report<'a> {
+    topic: &'a str,
+    trace: &'a RecordTrace,
+    /// The name of the node that committed the record; `None` if it is no longer in the cluster.
+    leader: Option<&'a str>,
+}
+
+impl<'a> Report<'a> {
+    pub fn new(topic: &'a str, trace: &'a RecordTrace, leader: Option<&'a str>) -> Self {
+        Self { topic, trace, leader }
+    }
+
+    pub fn json(&self) -> Value {
+        let (trace, origin) = (self.trace, &self.trace.publication);
+        let producer = ProducerId::from_slice(&origin.producer_id)
+            .map(|id| json!({ "id": id.to_string(), "epoch": origin.producer_epoch, "sequence": origin.sequence }));
+        json!({
+            "schema": "quorate.trace.v1",
+            "topic": self.topic,
+            "partition": trace.partition.get(),
+            "offset": trace.offset.get(),
+            "published": {
+                "at_us": origin.received_at_us,
+                "principal": origin.principal,
+                "client_id": origin.client_id,
+                "producer": producer,
+            },
+            "committed": {
+                "at_us": origin.log_time_us,
+                "leader": self.leader,
+                "leader_node": origin.leader_node,
+                "epoch": origin.leader_epoch,
+            },
+            "groups": trace.groups.iter().map(group_json).collect::<Vec<_>>(),
+            "history": {
+                "since_us": trace.history_since.map(|since| since.0),
+                "until_us": trace.as_of.0,
+                "complete": trace.is_complete(),
+            },
+        })
+    }
+
+    /// The text, wrapped for the terminal. Whatever a client chose is escaped.
+    pub fn text(&self) -> Text {
+        let (trace, mut text) = (self.trace, Text::default());
+        text.line(&format!("{}/{}, offset {}", self.topic, trace.partition.get(), trace.offset.get()));
+        self.add_origin(&mut text);
+        for group in &trace.groups {
+            text.line("");
+            add_group(&mut text, group);
+        }
+        text.line("");
+        if trace.groups.is_empty() {
+            text.line("No consumer group is known to this partition.");
+        }
+        text.column("", &self.history_span());
+        text
+    }
+
+    fn add_origin(&self, text: &mut Text) {
+        let origin = &self.trace.publication;
+        let leader = self.leader.map_or_else(|| format!("node {}", origin.leader_node), str::to_owned);
+        let (received, committed) = (format_timestamp(origin.received_at_us), format_timestamp(origin.log_time_us));
+        let producer = ProducerId::from_slice(&origin.producer_id)
+            .map(|id| format!("{id}, epoch {}, sequence {}", origin.producer_epoch, origin.sequence));
+        let rows = [
+            ("published", Some(format!("{received} by {}", origin.principal))),
+            ("client", Some(origin.client_id.clone()).filter(|id| !id.is_empty())),
+            ("producer", producer),
+            ("committed", Some(format!("{committed} under leader {leader}, epoch {}", origin.leader_epoch))),
+        ];
+        for (label, value) in rows.into_iter().filter_map(|(label, value)| Some((label, value?))) {
+            text.column(&format!("  {label:<11}"), &escape(&value));
+        }
+    }
+
+    fn history_span(&self) -> String {
+        let (trace, until) = (self.trace, format_timestamp(self.trace.as_of.0));
+        let Some(since) = trace.history_since else {
+            return format!("The history is complete, from the commit until {until}.");
+        };
+        if since >= trace.as_of {
+            return format!("The history is empty or turned off (see --trace-history). The states are as of {until}.");
+        }
+        let span = format!("The history covers {} to {until}.", format_timestamp(since.0));
+        if trace.is_complete() {
+            return format!("{span} That is the whole life of the record.");
+        }
+        format!("{span} The record is older than that, so earlier events are missing. The states are current.")
+    }
+}
+
+/// The record's state in the group: its name in JSON, and its description.
+fn state(group: &GroupTrace) -> (&'static str, &'static str) {
+    match group.state() {
+        RecordState::RecordNoOffset | RecordState::Unspecified => ("no_offset", "no offset in this partition"),
+        RecordState::RecordWaiting => ("waiting", "waiting for delivery"),
+        RecordState::RecordInFlight => ("in_flight", "delivered, not acknowledged"),
+        RecordState::RecordRetrying => ("retrying", "failed, not acknowledged"),
+        RecordState::RecordDone => match group.events.last().map(TraceEvent::kind) {
+            _ if ends_in_dead_letter(&group.events) => ("dead_lettered", "dead-lettered"),
+            Some(Kind::TraceAcked) => ("acknowledged", "acknowledged"),
+            Some(Kind::TraceSeek | Kind::TraceReset) => ("skipped", "skipped by a move of the group's offset"),
+            _ => ("done", "acknowledged, dead-lettered or skipped"),
+        },
+    }
+}
+
+/// A member acknowledges a record once its dead letter is stored (protocol G4). That is no successful processing.
+fn ends_in_dead_letter(events: &[TraceEvent]) -> bool {
+    events.iter().map(TraceEvent::kind).rfind(|kind| *kind != Kind::TraceAcked) == Some(Kind::TraceDeadLettered)
+}
+
+/// How often each member received the record.
+fn deliveries(group: &GroupTrace) -> BTreeMap<&str, u32> {
+    let mut counts = BTreeMap::new();
+    for event in group.events.iter().filter(|event| event.kind() == Kind::TraceDelivered) {
+        *counts.entry(event.actor.as_str()).or_default() += 1;
+    }
+    counts
+}
+
+fn group_json(group: &GroupTrace) -> Value {
+    let event = |event: &TraceEvent| {
+        json!({
+            "event": event.kind().as_str_name().trim_start_matches("TRACE_").to_lowercase(),
+            "earliest_us": event.earliest_us,
+            "latest_us": event.latest_us,
+            "actor": event.actor,
+            "attempt": (event.attempt != 0).then_some(event.attempt),
+            "reason": (!event.reason.is_empty()).then_some(&event.reason),
+            "from_offset": event.from_offset,
+            "to_offset": event.to_offset,
+        })
+    };
+    json!({
+        "group": group.group,
+        "state": state(group).0,
+        "deliveries": deliveries(group),
+        "events": group.events.iter().map(event).collect::<Vec<_>>(),
+        "events_truncated": group.events.len() >= TRACE_EVENTS_MAX,
+    })
+}
+
+fn add_group(text: &mut Text, group: &GroupTrace) {
+    text.line(&escape(&format!("group {}: {}", group.group, state(group).1)));
+    let counts = deliveries(group).into_iter().map(|(member, count)| format!("{member} ({})", plural(count, "time")));
+    let counts: Vec<String> = counts.collect();
+    if !counts.is_empty() {
+        text.column("  received by ", &escape(&counts.join(", ")));
+    }
+    if group.events.len() >= TRACE_EVENTS_MAX {
+        text.item(&format!("Only the latest {TRACE_EVENTS_MAX} events are shown and counted."));
+    }
+    for (index, event) in group.events.iter().enumerate() {
+        let mut what = describe(event, ends_in_dead_letter(&group.events[..index]));
+        let spread = Duration::from_micros(event.latest_us.abs_diff(event.earliest_us));
+        if spread.as_millis() > 0 {
+            what += &format!(" (within {})", human_duration(spread));
+        }
+        text.column(&format!("  {}  ", format_timestamp(event.earliest_us)), &escape(&what));
+    }
+}
+
+fn describe(event: &TraceEvent, after_dead_letter: bool) -> String {
+    let TraceEvent { actor, attempt, reason, .. } = event;
+    let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+    let by = if actor.is_empty() { String::new() } else { format!(" by {actor}") };
+    let moved = match (event.from_offset, event.to_offset) {
+        (Some(from), Some(to)) => format!("offset moved from {from} to {to}"),
+        (None, Some(to)) => format!("offset set to {to}"),
+        (_, None) => "offset removed".to_owned(),
+    };
+    match event.kind() {
+        Kind::TraceDelivered => format!("delivered to {actor}, attempt {attempt}"),
+        Kind::TraceAcked if after_dead_letter => format!("dead letter stored{by}"),
+        Kind::TraceAcked => format!("acknowledged{by}"),
+        Kind::TraceNacked => format!("nacked{by}, attempt {attempt}{reason}"),
+        Kind::TraceDeadLettered => format!("dead-lettered{by}{reason}"),
+        Kind::TraceRequeued => format!("requeued{by}"),
+        Kind::TraceSeek => format!("seek{by}: {moved}"),
+        Kind::TraceReset => format!("reset{by}: {moved}"),
+        Kind::Unspecified => format!("unknown event{by}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_client::{LogTime, Offset, PartitionNo};
+    use quorate_proto::v1::Publication;
+
+    use super::*;
+
+    const SECOND: i64 = 1_000_000;
+
+    fn event(second: i64, kind: Kind, actor: &str) -> TraceEvent {
+        let at = second * SECOND;
+        TraceEvent { kind: kind.into(), earliest_us: at, latest_us: at, actor: actor.into(), ..Default::default() }
+    }
+
+    fn done(events: Vec<TraceEvent>) -> GroupTrace {
+        GroupTrace { group: "settlement".into(), state: RecordState::RecordDone.into(), events }
+    }
+
+    fn trace(groups: Vec<GroupTrace>) -> RecordTrace {
+        let publication = Publication {
+            principal: "anonymous@10.0.0.7".into(),
+            client_id: "gateway".into(),
+            received_at_us: 9 * SECOND,
+            log_time_us: 10 * SECOND,
+            leader_epoch: 3,
+            leader_node: 2,
+            ..Publication::default()
+        };
+        let (partition, offset) = (PartitionNo(1), Offset(17));
+        RecordTrace { partition, offset, publication, groups, history_since: None, as_of: LogTime(50 * SECOND) }
+    }
+
+    #[test]
+    fn the_text_is_wrapped_and_cannot_be_forged_by_a_reason() {
+        let reason = "the ledger did not answer in time\n\x1b[1Aacknowledged".to_owned();
+        let trace = trace(vec![done(vec![
+            TraceEvent { attempt: 1, ..event(11, Kind::TraceDelivered, "w1") },
+            TraceEvent { attempt: 1, reason, ..event(12, Kind::TraceNacked, "w1") },
+            TraceEvent { from_offset: Some(17), to_offset: Some(0), ..event(13, Kind::TraceReset, "alice") },
+            TraceEvent { attempt: 1, ..event(14, Kind::TraceDelivered, "w1") },
+            TraceEvent { latest_us: 15_250_000, ..event(15, Kind::TraceAcked, "w1") },
+        ])]);
+        let expected = r"orders/1, offset 17
+  published  1970-01-01 00:00:09.000Z by anonymous@10.0.0.7
+  client     gateway
+  committed  1970-01-01 00:00:10.000Z under leader n2, epoch 3
+
+group settlement: acknowledged
+  received by w1 (2 times)
+  1970-01-01 00:00:11.000Z  delivered to w1, attempt 1
+  1970-01-01 00:00:12.000Z  nacked by w1, attempt 1: the ledger did not answer
+                            in time\n\u{1b}[1Aacknowledged
+  1970-01-01 00:00:13.000Z  reset by alice: offset moved from 17 to 0
+  1970-01-01 00:00:14.000Z  delivered to w1, attempt 1
+  1970-01-01 00:00:15.000Z  acknowledged by w1 (within 250 ms)
+
+The history is complete, from the commit until 1970-01-01 00:00:50.000Z.";
+        assert_eq!(Report::new("orders", &trace, Some("n2")).text().to_string(), expected);
+    }
+
+    #[test]
+    fn a_record_is_called_acknowledged_only_if_the_events_show_it() {
+        let name = |kinds: &[Kind]| state(&done(kinds.iter().map(|kind| event(11, *kind, "w1")).collect())).0;
+        assert_eq!(name(&[]), "done");
+        assert_eq!(name(&[Kind::TraceDelivered, Kind::TraceReset]), "skipped");
+        assert_eq!(name(&[Kind::TraceDeadLettered, Kind::TraceAcked]), "dead_lettered");
+        let retried = [Kind::TraceDeadLettered, Kind::TraceAcked, Kind::TraceRequeued, Kind::TraceAcked];
+        assert_eq!(name(&retried), "acknowledged");
+    }
+
+    #[test]
+    fn the_span_says_whether_the_record_is_older_than_the_history() {
+        let span = |second| {
+            let trace = RecordTrace { history_since: Some(LogTime(second * SECOND)), ..trace(Vec::new()) };
+            Report::new("orders", &trace, None).history_span()
+        };
+        assert!(span(5).contains("whole life"));
+        assert!(span(20).contains("00:00:20.000Z to") && span(20).contains("older than that"));
+        assert!(span(50).contains("turned off"));
+    }
+}
