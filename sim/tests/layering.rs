@@ -9,12 +9,13 @@ use quorate_consensus::why::Runbook;
 /// Crate → our crates that it may depend on.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("quorate-proto", &[]),
+    ("quorate-tls", &["quorate-proto"]),
     ("quorate-consensus", &["quorate-proto"]),
-    ("quorate-host", &["quorate-consensus", "quorate-proto"]),
-    ("quorate-server", &["quorate-host", "quorate-consensus", "quorate-proto"]),
-    ("quorate-observer", &["quorate-host", "quorate-consensus", "quorate-proto"]),
-    ("quorate-client", &["quorate-proto"]),
-    ("quorate-chaos", &["quorate-client", "quorate-proto"]),
+    ("quorate-host", &["quorate-consensus", "quorate-tls", "quorate-proto"]),
+    ("quorate-server", &["quorate-host", "quorate-consensus", "quorate-tls", "quorate-proto"]),
+    ("quorate-observer", &["quorate-host", "quorate-consensus", "quorate-tls", "quorate-proto"]),
+    ("quorate-client", &["quorate-tls", "quorate-proto"]),
+    ("quorate-chaos", &["quorate-client", "quorate-tls", "quorate-proto"]),
     ("quorate-sim", &["quorate-consensus", "quorate-client", "quorate-proto"]),
     (
         "quorate",
@@ -25,6 +26,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "quorate-client",
             "quorate-host",
             "quorate-consensus",
+            "quorate-tls",
             "quorate-proto",
         ],
     ),
