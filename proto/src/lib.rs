@@ -7,10 +7,12 @@
 //! - [`batch`], [`entry`], [`key_run`], [`file_header`]: the binary formats, which use [`hash`] and [`varint`].
 //! - [`names`], [`address`], [`slot`], [`limits`]: validation, partitioning and size limits.
 //! - [`groups`]: names, limits and offset sets of consumer groups.
+//! - [`access`]: principals, rights and the access policy.
 //! - [`produced_record`]: a producer's latest record.
 //!
 //! `docs/reference/formats.md` specifies the binary formats.
 
+pub mod access;
 pub mod address;
 pub mod batch;
 pub mod control;

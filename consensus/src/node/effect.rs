@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_proto::access::AccessPolicy;
 use quorate_proto::control::{Assignment, DiskSpace, PeerInfo, Role, SessionUp};
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Offset, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
@@ -265,6 +266,9 @@ pub enum NodeEffect {
     RaiseIncarnation(Incarnation),
     /// Store this copy of the directory in place of the previous one, for observers that lose theirs (M5).
     StoreDirectory(Bytes),
+    /// Enforce this policy from now on, also on open calls. Each is newer than the previous one. After a start there is
+    /// none until an observer has sent it (A2).
+    AccessPolicy(Arc<AccessPolicy>),
     /// A replica is quarantined (M3). Keep its files and report it.
     Quarantined {
         /// The group.

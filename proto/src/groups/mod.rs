@@ -10,6 +10,7 @@ mod offset_set;
 use std::time::Duration;
 
 pub use directive::GroupDirective;
+pub(crate) use name::DEAD_LETTER_NAMESPACE;
 pub use name::{check_member_name, BadName, GroupName};
 pub use offset_set::OffsetSet;
 

@@ -8,7 +8,7 @@ use super::{truncate, GROUP_NAME_MAX};
 use crate::refusal::{Reason, Refusal};
 
 /// The namespace of dead-letter topics.
-const DEAD_LETTER_NAMESPACE: &str = "dlq";
+pub(crate) const DEAD_LETTER_NAMESPACE: &str = "dlq";
 
 /// The name of a consumer group: `[A-Za-z0-9][A-Za-z0-9._-]{0,99}`. It is cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -52,6 +52,12 @@ impl GroupName {
         }
     }
 
+    pub(crate) fn is_valid(text: &str) -> bool {
+        text.len() <= GROUP_NAME_MAX
+            && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
+    }
+
     /// The name as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
@@ -69,10 +75,7 @@ impl FromStr for GroupName {
     type Err = BadName;
 
     fn from_str(text: &str) -> Result<Self, BadName> {
-        let is_valid = text.len() <= GROUP_NAME_MAX
-            && text.starts_with(|first: char| first.is_ascii_alphanumeric())
-            && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'));
-        is_valid.then(|| Self(text.into())).ok_or_else(|| BadName::Group(quotable(text)))
+        Self::is_valid(text).then(|| Self(text.into())).ok_or_else(|| BadName::Group(quotable(text)))
     }
 }
 

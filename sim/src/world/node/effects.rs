@@ -59,7 +59,7 @@ impl<P: Policy> World<P> {
             NodeEffect::KeyAnswer { ticket, result } => self.send_key_response(id, ticket, result),
             NodeEffect::OffsetsAnswer { .. } => {}
             NodeEffect::ProducerAnswer { ticket, result } => self.on_describe_producer_response(id, ticket, result),
-            NodeEffect::Peers(_) => {}
+            NodeEffect::Peers(_) | NodeEffect::AccessPolicy(_) => {}
             NodeEffect::StoreDirectory(directory) => self.node_mut(id).directory = directory,
             NodeEffect::Retire { group, replica } => {
                 self.coverage.count("replicas retired");
