@@ -1,9 +1,9 @@
 //! Rust client for Quorate, a replicated message log.
 //!
-//! Start with [`Client`], which creates a [`Producer`], a [`Consumer`] or an [`Admin`] handle.
+//! Start with [`Client`], which creates a [`Producer`], a [`Consumer`], a [`GroupConsumer`] or an [`Admin`] handle.
 //!
 //! - [`net`] (feature `net`, on by default): the client, built on tokio and tonic.
-//! - [`core`]: the sans-IO producer with batching, sequence numbers, retries, routing and epochs.
+//! - [`core`]: the sans-IO state machines of the producer and of the group consumer.
 
 // Refusals are large (four strings) but rare. Boxing them everywhere would make the code harder to read.
 #![allow(clippy::result_large_err)]
@@ -15,6 +15,7 @@ pub mod net;
 pub use crate::core::config::OnGap;
 #[cfg(not(feature = "net"))]
 pub use crate::core::error::{SendError, Unresolved};
+pub use crate::core::group::{GroupEvent, PartitionStatus, StallReason};
 pub use crate::core::key_outcome::KeyOutcome;
 pub use crate::core::receipt::{ProducerStats, Receipt};
 pub use crate::core::record::{Priority, Record};
@@ -24,11 +25,13 @@ pub use crate::net::{
     LastCommitted, Outage, Producer, ProducerBuilder, ResumePoint, SendError, StartAt, TrySendError, Unresolved,
 };
 #[cfg(feature = "net")]
+pub use crate::net::{CommitFuture, Delivery, GroupConsumer, GroupConsumerBuilder, GroupEvents, GroupHandle};
+#[cfg(feature = "net")]
 pub use crate::net::{GroupPartition, GroupResetReport, GroupStatus, OffsetChange, PartitionProgress, ResetTarget};
 #[cfg(feature = "net")]
 pub use crate::net::{KeyTrace, RecordTrace};
 pub use quorate_proto::batch::Codec;
 pub use quorate_proto::control::{Retention, RetentionChange};
-pub use quorate_proto::ids::{ClusterId, NodeId, Offset, PartitionNo, Term, TopicId};
+pub use quorate_proto::ids::{ClusterId, GroupEpoch, NodeId, Offset, PartitionNo, Term, TopicId};
 pub use quorate_proto::refusal::{Reason, Refusal};
 pub use quorate_proto::time::LogTime;

@@ -2,14 +2,17 @@
 //! simulator runs the same code as applications.
 //!
 //! - [`producer`]: the producer state machine, with its [`config`], [`effect`]s and [`error`]s.
-//! - [`record`], [`receipt`], [`key_outcome`]: what applications send and get back.
+//! - [`group`]: the state machine of a member of a consumer group.
+//! - [`record`], [`receipt`], [`key_outcome`], [`consumer_record`], [`start_at`]: what applications send and get back.
 //! - [`routes`], [`leader_tracker`], [`backoff`]: which node to contact, and when.
 //! - [`takeover`], [`progress`]: fencing and resuming named producers.
 
 pub mod backoff;
 pub mod config;
+pub mod consumer_record;
 pub mod effect;
 pub mod error;
+pub mod group;
 pub mod key_outcome;
 pub mod leader_tracker;
 pub mod producer;
@@ -17,6 +20,7 @@ pub mod progress;
 pub mod receipt;
 pub mod record;
 pub mod routes;
+pub mod start_at;
 pub mod takeover;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use quorate_proto::batch::StoredBatchView;
@@ -12,9 +13,12 @@ use tokio::sync::mpsc;
 
 use super::fetch_call::{fetch, Fetched};
 use super::outage::Outages;
+use crate::core::consumer_record::corrupt;
+use crate::core::start_at::StartAt;
 use crate::net::routing::leader_client::{Leader, LeaderClient};
-use crate::net::start_at::{StartAt, START_OFFSET_TIMEOUT};
 
+/// Timeout for looking up start offsets.
+pub(crate) const START_OFFSET_TIMEOUT: Duration = Duration::from_secs(15);
 /// Long-poll timeout. The server responds as soon as a record is available.
 const MAX_WAIT_MS: u32 = 10_000;
 /// During an outage the server must answer at once, so that an idle partition is seen to recover.
@@ -29,21 +33,11 @@ pub(crate) struct Chunk {
     pub(crate) content: Result<(Offset, Vec<StoredBatchView>), Refusal>,
 }
 
-pub(crate) fn corrupt(partition: PartitionNo, what: &str) -> Refusal {
-    Refusal::new(
-        Reason::Corrupt,
-        format!("stored records cannot be read: {what}"),
-        partition.to_string(),
-        "continue from a later offset and report this to an operator; replicas can be repaired from each other",
-    )
-}
-
 pub(crate) struct Fetcher {
     client: LeaderClient,
     offset: Offset,
     /// Maximum size of one response.
     max_bytes: u32,
-    chunks: mpsc::Sender<Chunk>,
     high_watermark: Arc<AtomicU64>,
     corrupt_responses: u32,
     /// The consumer starts at the earliest record, and no fetch has succeeded yet.
@@ -57,7 +51,6 @@ impl Fetcher {
         client: LeaderClient,
         offset: Offset,
         max_bytes: u32,
-        chunks: mpsc::Sender<Chunk>,
         high_watermark: Arc<AtomicU64>,
         earliest: bool,
         outages: Outages,
@@ -66,7 +59,6 @@ impl Fetcher {
             client,
             offset,
             max_bytes,
-            chunks,
             high_watermark,
             corrupt_responses: 0,
             starts_at_earliest: earliest,
@@ -76,11 +68,11 @@ impl Fetcher {
     }
 
     /// Runs until the consumer is gone or the partition ends with an error.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(mut self, chunks: mpsc::Sender<Chunk>) {
         let partition = self.client.partition;
         loop {
             // Reserve queue space first, so that a response is not held here long after the leader's lease check.
-            let Ok(permit) = self.chunks.clone().reserve_owned().await else { return };
+            let Ok(permit) = chunks.reserve().await else { return };
             match self.fetch().await {
                 Ok(Some(batches)) => {
                     permit.send(Chunk { partition, content: Ok(batches) });
@@ -122,7 +114,7 @@ impl Fetcher {
     }
 
     /// Fetches once. Returns `None` if there are no new records or the fetch must be retried.
-    async fn fetch(&mut self) -> Result<Option<(Offset, Vec<StoredBatchView>)>, Refusal> {
+    pub(crate) async fn fetch(&mut self) -> Result<Option<(Offset, Vec<StoredBatchView>)>, Refusal> {
         let leader = self.leader().await?;
         let request = v1::FetchRequest {
             partition: Some(self.client.wire_partition()),

@@ -6,20 +6,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
 use futures::Stream;
-use quorate_proto::batch::{StoredBatchView, StoredRecords};
-use quorate_proto::ids::{Offset, PartitionNo, Term};
+use quorate_proto::ids::{Offset, PartitionNo};
 use quorate_proto::refusal::Refusal;
-use quorate_proto::time::LogTime;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
-use super::fetcher::{corrupt, Chunk, Fetcher};
+use super::fetcher::{Chunk, Fetcher, START_OFFSET_TIMEOUT};
 use super::outage::{Outage, Outages};
+use crate::core::consumer_record::{ChunkCursor, ConsumerRecord};
+use crate::core::start_at::StartAt;
 use crate::net::context::ClientContext;
+use crate::net::group::GroupConsumerBuilder;
 use crate::net::routing::leader_client::LeaderClient;
-use crate::net::start_at::{StartAt, START_OFFSET_TIMEOUT};
 use crate::net::transport::channels::Channels;
 
 /// Lower bound for the `max_bytes` of a fetch.
@@ -32,7 +31,7 @@ const FETCH_BYTES_MAX: u32 = 4 << 20;
 pub struct ConsumerBuilder {
     context: Arc<ClientContext>,
     topic: String,
-    start: StartAt,
+    start: Option<StartAt>,
     starts: BTreeMap<PartitionNo, StartAt>,
     partitions: Option<BTreeSet<PartitionNo>>,
     prefetch_bytes: u32,
@@ -40,20 +39,13 @@ pub struct ConsumerBuilder {
 
 impl ConsumerBuilder {
     pub(crate) fn new(context: Arc<ClientContext>, topic: String) -> Self {
-        Self {
-            context,
-            topic,
-            start: StartAt::Earliest,
-            starts: BTreeMap::new(),
-            partitions: None,
-            prefetch_bytes: 4 << 20,
-        }
+        Self { context, topic, start: None, starts: BTreeMap::new(), partitions: None, prefetch_bytes: 4 << 20 }
     }
 
     /// Sets the start position in all partitions. Default [`StartAt::Earliest`].
     #[must_use]
     pub fn start_at(mut self, start: StartAt) -> Self {
-        self.start = start;
+        self.start = Some(start);
         self
     }
 
@@ -78,6 +70,17 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Consumes as a member of a consumer group, which shares the partitions and stores its progress in the cluster.
+    ///
+    /// An earlier [`Self::start_at`] becomes [`GroupConsumerBuilder::start_at`]. The group chooses the partitions, so
+    /// `build` fails with `INVALID_ARGUMENT` after [`Self::partitions`] or [`Self::start_partition_at`].
+    /// [`GroupConsumerBuilder::buffer_bytes`] takes the place of [`Self::prefetch_bytes`].
+    #[must_use]
+    pub fn group(self, group: impl Into<String>) -> GroupConsumerBuilder {
+        let selects_partitions = self.partitions.is_some() || !self.starts.is_empty();
+        GroupConsumerBuilder::new(self.context, self.topic, group.into(), self.start, selects_partitions)
+    }
+
     /// Waits for the topic's routes (at most 5 s), looks up the start offsets (at most 15 s) and starts fetching.
     ///
     /// Cancellation: safe; nothing is left behind.
@@ -92,7 +95,7 @@ impl ConsumerBuilder {
         let channels = Arc::new(Channels::default());
         for partition in partitions {
             let mut leader = LeaderClient::new(Arc::clone(&self.context), &topic, partition)?.with_channels(&channels);
-            let start = self.starts.get(&partition).copied().unwrap_or(self.start);
+            let start = self.starts.get(&partition).copied().or(self.start).unwrap_or(StartAt::Earliest);
             starts.push(async move {
                 leader.list_offset(start, START_OFFSET_TIMEOUT).await.map(|offset| (leader, offset, start))
             });
@@ -110,63 +113,11 @@ impl ConsumerBuilder {
             let high_watermark = Arc::new(AtomicU64::new(offset.get()));
             high_watermarks.insert(leader.partition, Arc::clone(&high_watermark));
             let partition = leader.partition;
-            let fetcher = Fetcher::new(
-                leader,
-                offset,
-                bytes,
-                chunks.clone(),
-                high_watermark,
-                start == StartAt::Earliest,
-                outages.clone(),
-            );
-            tasks.insert(partition, tokio::spawn(fetcher.run()).abort_handle());
+            let fetcher =
+                Fetcher::new(leader, offset, bytes, high_watermark, start == StartAt::Earliest, outages.clone());
+            tasks.insert(partition, tokio::spawn(fetcher.run(chunks.clone())).abort_handle());
         }
         Ok(Consumer { fetched, current: None, ended: BTreeSet::new(), high_watermarks, start_offsets, outages, tasks })
-    }
-}
-
-/// A committed record read from a partition.
-///
-/// Its bytes share the buffer of the fetch response, which can be several MiB. To keep a few records for a long time,
-/// copy them with [`detached`](Self::detached).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConsumerRecord {
-    /// The record's partition.
-    pub partition: PartitionNo,
-    /// The record's offset.
-    pub offset: Offset,
-    /// Record key.
-    pub key: Option<Bytes>,
-    /// Record value.
-    pub value: Bytes,
-    /// Headers, in the order in which the producer added them.
-    pub headers: Vec<(String, Bytes)>,
-    /// Idempotency key.
-    pub idempotency_key: Option<Bytes>,
-    /// The producer's timestamp, like Kafka's `CreateTime`.
-    pub timestamp: LogTime,
-    /// When the idempotency key was created, if the producer gave a time.
-    pub key_created_at: Option<LogTime>,
-    /// The expiry time, if the producer gave one.
-    pub not_after: Option<LogTime>,
-    /// Log time at which the record was appended, like Kafka's `LogAppendTime`.
-    pub log_time: LogTime,
-    /// Leader epoch (Raft term) in which the record was committed.
-    pub leader_epoch: Term,
-}
-
-impl ConsumerRecord {
-    /// Returns a copy that owns its bytes and does not keep the fetch response in memory.
-    #[must_use]
-    pub fn detached(&self) -> Self {
-        let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
-        Self {
-            key: self.key.as_ref().map(own),
-            value: own(&self.value),
-            headers: self.headers.iter().map(|(name, value)| (name.clone(), own(value))).collect(),
-            idempotency_key: self.idempotency_key.as_ref().map(own),
-            ..self.clone()
-        }
     }
 }
 
@@ -185,17 +136,6 @@ pub struct Consumer {
     start_offsets: BTreeMap<PartitionNo, Offset>,
     outages: Outages,
     tasks: BTreeMap<PartitionNo, AbortHandle>,
-}
-
-/// Read position within a fetched chunk.
-#[derive(Debug)]
-struct ChunkCursor {
-    partition: PartitionNo,
-    /// Records below this offset were already delivered or were not requested.
-    from: Offset,
-    /// Batches not yet decoded, in reverse order.
-    batches: Vec<StoredBatchView>,
-    records: Option<(StoredRecords, LogTime, Term)>,
 }
 
 impl Consumer {
@@ -250,42 +190,6 @@ impl Consumer {
     }
 }
 
-impl ChunkCursor {
-    fn next(&mut self) -> Option<Result<ConsumerRecord, Refusal>> {
-        loop {
-            if let Some((records, log_time, epoch)) = &mut self.records {
-                for read in records.by_ref() {
-                    let (offset, record) = match read {
-                        Ok(read) => read,
-                        Err(bad) => return Some(Err(corrupt(self.partition, &bad.to_string()))),
-                    };
-                    if offset < self.from {
-                        continue;
-                    }
-                    return Some(Ok(ConsumerRecord {
-                        partition: self.partition,
-                        offset,
-                        key: record.key,
-                        value: record.value,
-                        headers: record.headers.into_iter().map(|header| (header.name, header.value)).collect(),
-                        idempotency_key: record.idempotency_key,
-                        timestamp: LogTime(record.timestamp.0),
-                        key_created_at: Some(record.key_created_at).filter(|at| *at != LogTime::ZERO),
-                        not_after: Some(record.not_after).filter(|at| *at != LogTime::ZERO),
-                        log_time: *log_time,
-                        leader_epoch: *epoch,
-                    }));
-                }
-            }
-            let batch = self.batches.pop()?;
-            match batch.records() {
-                Ok(records) => self.records = Some((records, batch.prefix().log_time, batch.prefix().epoch)),
-                Err(bad) => return Some(Err(corrupt(self.partition, &bad.to_string()))),
-            }
-        }
-    }
-}
-
 impl Stream for Consumer {
     type Item = Result<ConsumerRecord, Refusal>;
 
@@ -298,9 +202,8 @@ impl Stream for Consumer {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(None) => return Poll::Ready(None),
                 Poll::Ready(Some(chunk)) if self.ended.contains(&chunk.partition) => {}
-                Poll::Ready(Some(Chunk { partition, content: Ok((from, mut batches)) })) => {
-                    batches.reverse();
-                    self.current = Some(ChunkCursor { partition, from, batches, records: None });
+                Poll::Ready(Some(Chunk { partition, content: Ok((from, batches)) })) => {
+                    self.current = Some(ChunkCursor::new(partition, from, batches));
                 }
                 Poll::Ready(Some(Chunk { content: Err(refusal), .. })) => return Poll::Ready(Some(Err(refusal))),
             }

@@ -12,6 +12,8 @@ use tonic::transport::{Channel, Endpoint};
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
 /// Close the connection if the ping is not acknowledged within this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Closing a member's connection ends its session, so the connection must outlast the session timeout.
+const JOIN_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for establishing a TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Flow-control windows. A batch is at most 3 MiB, so a single batch never waits for a window update.
@@ -28,6 +30,8 @@ pub(crate) enum Purpose {
     Publish,
     Consume,
     Observe,
+    /// The session of a member of a consumer group.
+    Join,
 }
 
 /// Connections by purpose and address. A lost connection reconnects on its next use.
@@ -49,7 +53,7 @@ impl Channels {
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+            .keep_alive_timeout(if purpose == Purpose::Join { JOIN_KEEP_ALIVE_TIMEOUT } else { KEEP_ALIVE_TIMEOUT })
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)

@@ -1,12 +1,7 @@
 //! Positions at which a consumer can start.
 
-use std::time::Duration;
-
 use quorate_proto::ids::Offset;
 use quorate_proto::time::LogTime;
-
-/// Timeout for looking up start offsets.
-pub(crate) const START_OFFSET_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

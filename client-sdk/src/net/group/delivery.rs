@@ -1,0 +1,162 @@
+//! [`Delivery`] and [`CommitFuture`].
+
+use std::fmt;
+use std::future::Future;
+use std::ops::Deref;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::{ready, Either, Ready};
+use futures::FutureExt;
+use quorate_proto::ids::{GroupEpoch, TopicId};
+use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::time::BootTime;
+
+use super::shared::{Outcome, Shared};
+use crate::core::consumer_record::ConsumerRecord;
+use crate::core::group::{self, Commit, GroupCore};
+
+/// A record that the application has to process. It dereferences to its [`ConsumerRecord`], and may be moved to another
+/// task or thread.
+///
+/// End it with [`ack`](Self::ack), [`nack`](Self::nack) or [`dead_letter`](Self::dead_letter), in any order relative to
+/// other deliveries. If it is dropped instead, the record is delivered again after the retry backoff, and holds back
+/// its key as after a nack.
+pub struct Delivery {
+    /// `None` once it has been returned to the core.
+    inner: Option<group::Delivery>,
+    shared: Arc<Shared>,
+}
+
+impl Delivery {
+    pub(super) fn new(inner: group::Delivery, shared: Arc<Shared>) -> Self {
+        Self { inner: Some(inner), shared }
+    }
+
+    fn inner(&self) -> &group::Delivery {
+        self.inner.as_ref().expect("only methods that consume the delivery take it")
+    }
+
+    fn finish(mut self, finish: impl FnOnce(&mut GroupCore, BootTime, group::Delivery) -> Commit) -> CommitFuture {
+        let inner = self.inner.take().expect("only methods that consume the delivery take it");
+        self.shared.commit(|core, now| finish(core, now, inner))
+    }
+
+    /// The record.
+    #[must_use]
+    pub fn record(&self) -> &ConsumerRecord {
+        self.inner().record()
+    }
+
+    /// The number of this delivery of the record to the group, from 1. Deliveries in the last 100 ms before a crash may
+    /// be missing from the count, so 1 does not prove that the record is new.
+    #[must_use]
+    pub fn attempt(&self) -> u32 {
+        self.inner().attempt()
+    }
+
+    /// A fencing token (protocol G1). Every later owner of this partition in this group has a higher one, so a database
+    /// can refuse the writes of a member that has been replaced.
+    #[must_use]
+    pub fn epoch(&self) -> GroupEpoch {
+        self.inner().epoch()
+    }
+
+    /// The topic's ID. Together with the partition and the offset, it identifies the record even if the topic is
+    /// re-created.
+    #[must_use]
+    pub fn topic_id(&self) -> TopicId {
+        self.shared.topic_id
+    }
+
+    /// Restarts the `max_processing` timer, for a delivery that is expected to take long.
+    pub fn extend(&self) {
+        self.shared.update(|core, now| core.extend(now, self.inner()));
+    }
+
+    /// Acknowledges the record. Once that is committed, the group does not receive it again (protocol G2).
+    pub fn ack(self) -> CommitFuture {
+        self.finish(GroupCore::ack)
+    }
+
+    /// Reports a failure. The record is delivered again after `delay` (at most 30 days), or after the retry backoff if
+    /// it is `None`. If this was delivery number `max_deliveries`, the record is dead-lettered instead.
+    ///
+    /// Later records with the same key that have not been handed out are held back until this one is acknowledged or
+    /// dead-lettered. `reason` is truncated to 256 bytes, and appears in traces and dead letters.
+    ///
+    /// A partition stores the failures of at most 255 records. Beyond that, the future fails with `LIMIT_EXCEEDED`, and
+    /// this member still retries the record in the order of its key.
+    pub fn nack(self, delay: impl Into<Option<Duration>>, reason: impl fmt::Display) -> CommitFuture {
+        let (delay, reason) = (delay.into(), reason.to_string());
+        self.finish(|core, now, inner| core.nack(now, inner, delay, &reason))
+    }
+
+    /// Sends the record to the dead-letter topic `dlq/<group>`, exactly once and without further attempts (protocol
+    /// G4). The future completes when that decision is durable. The dead letter is published afterwards, by this member
+    /// or by the partition's next owner. After `LIMIT_EXCEEDED`, the record is delivered again as for [`Self::nack`].
+    pub fn dead_letter(self, reason: impl fmt::Display) -> CommitFuture {
+        let reason = reason.to_string();
+        self.finish(|core, now, inner| core.dead_letter(now, inner, &reason))
+    }
+}
+
+impl Deref for Delivery {
+    type Target = ConsumerRecord;
+
+    fn deref(&self) -> &ConsumerRecord {
+        self.record()
+    }
+}
+
+impl fmt::Debug for Delivery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Delivery");
+        fields.field("record", self.record()).field("attempt", &self.attempt()).field("epoch", &self.epoch()).finish()
+    }
+}
+
+impl Drop for Delivery {
+    fn drop(&mut self) {
+        if let Some(inner) = self.inner.take() {
+            self.shared.update(|core, now| core.abandon(now, inner));
+        }
+    }
+}
+
+/// The outcome of an acknowledgement, a nack or a seek: `Ok` once a majority of the partition's replicas has flushed
+/// it. The operation proceeds whether or not the future is awaited, and is retried across failovers.
+///
+/// It fails with `STALE_MEMBER` if the member does not own the partition. Unless [`Refusal::maybe_applied`] is set, the
+/// partition's owner then receives the record again.
+#[derive(Debug)]
+pub struct CommitFuture(Either<Ready<Result<(), Refusal>>, Outcome>);
+
+impl CommitFuture {
+    pub(super) fn done(outcome: Result<(), Refusal>) -> Self {
+        Self(Either::Left(ready(outcome)))
+    }
+
+    pub(super) fn pending(outcome: Outcome) -> Self {
+        Self(Either::Right(outcome))
+    }
+}
+
+impl Future for CommitFuture {
+    type Output = Result<(), Refusal>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match &mut self.0 {
+            Either::Left(done) => done.poll_unpin(context),
+            Either::Right(pending) => pending.poll_unpin(context).map(|sent| sent.unwrap_or_else(|_| Err(shut_down()))),
+        }
+    }
+}
+
+/// The error for a consumer whose runtime was shut down first.
+pub(super) fn shut_down() -> Refusal {
+    let (what, action) = ("the client's runtime was shut down", "close the consumer before shutting down its runtime");
+    Refusal::new(Reason::Unreachable, what, "group consumer", action).with_unknown_outcome()
+}
