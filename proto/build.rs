@@ -4,13 +4,14 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
     "quorate/v1/common.proto",
     "quorate/v1/log.proto",
     "quorate/v1/directory.proto",
     "quorate/v1/replica.proto",
     "quorate/v1/groups.proto",
     "quorate/v1/offsets.proto",
+    "quorate/internal/v1/groups.proto",
     "quorate/internal/v1/offsets.proto",
     "quorate/internal/v1/peer.proto",
     "quorate/internal/v1/session.proto",

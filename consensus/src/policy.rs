@@ -91,6 +91,10 @@ pub enum Rule {
     QuarantineDamaged,
     /// B6: data that fails its checksum is not passed on. The shells check this.
     Checksums,
+    /// G6: a partition moves between live members only after its release, or after the revoke timeout.
+    ReleaseBeforeGrant,
+    /// G5: a member that sends no heartbeat for the session timeout is removed.
+    SessionExpiry,
     /// G1: a commit with another epoch than the current claim's is refused.
     GroupFencing,
     /// G2: a commit is answered only once its entry is committed.

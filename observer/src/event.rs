@@ -9,7 +9,7 @@ use quorate_proto::internal;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::config::ObserverConfig;
 use crate::files::SnapshotFile;
@@ -47,6 +47,17 @@ pub struct OpenedSession {
     pub closed: oneshot::Receiver<()>,
 }
 
+/// The stream of a consumer group's member, which the event loop has opened.
+#[derive(Debug)]
+pub struct OpenedMemberStream {
+    /// The stream's ID within this process.
+    pub stream: Ticket,
+    /// The latest response, once there is one.
+    pub responses: watch::Receiver<Option<v1::JoinResponse>>,
+    /// Completes when the event loop ends the stream.
+    pub ended: oneshot::Receiver<()>,
+}
+
 /// A read-only query that runs inside the event loop.
 pub type CoreQuery = Box<dyn FnOnce(&ObserverCore, &ObserverConfig, BootTime) + Send>;
 
@@ -54,7 +65,9 @@ pub type CoreQuery = Box<dyn FnOnce(&ObserverCore, &ObserverConfig, BootTime) + 
 pub enum Request {
     /// A data node opened a session stream.
     OpenSession(oneshot::Sender<OpenedSession>),
-    /// A session received a message or was closed.
+    /// A member of a consumer group opened a stream, with this principal.
+    OpenMemberStream(String, oneshot::Sender<OpenedMemberStream>),
+    /// A session or a member's stream received a message or was closed.
     Session(ObserverEvent),
     /// A session received a message that cannot be decoded.
     MalformedMessage(Ticket, String),
@@ -62,6 +75,8 @@ pub enum Request {
     ExitNotice(ExitNotice, oneshot::Sender<Result<(), Refusal>>),
     /// An administrative request. It is answered when its outcome is known.
     Admin(AdminRequest, oneshot::Sender<Result<(), Refusal>>),
+    /// Previews the reset of a consumer group.
+    PlanGroupReset(Box<v1::ResetGroupRequest>, oneshot::Sender<Result<v1::ResetGroupResponse, Refusal>>),
     /// A client subscribes to the routes of these topics, or of all topics if the list is empty.
     Watch(ClientInfo, Vec<String>, oneshot::Sender<Result<mpsc::Receiver<v1::Routes>, Refusal>>),
     /// Lists the clients that watch routes.

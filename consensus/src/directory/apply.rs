@@ -55,6 +55,8 @@ pub enum Applied {
     LeaderPlacementChanged,
     /// A topic was altered, deleted or restored, or its grace period advanced.
     TopicChanged,
+    /// A command for a consumer group was applied.
+    ConsumerGroupChanged,
     /// The feature level was raised.
     Finalized,
     /// A clock jump was accepted, so expiry resumes.
@@ -94,6 +96,7 @@ impl Directory {
                 self.create_topic(at, operation, (name, topic), &partitions, retention)
             }
             CommandKind::Topic(command) => self.topic_command(at, operation, command),
+            CommandKind::ConsumerGroup(command) => self.group_command::<P>(at, operation, command),
             CommandKind::IssuePermits { death, permits } => Ok(self.issue_permits(death, permits)),
             CommandKind::GrantLease { group, lease } => Ok(self.grant_lease(group, lease)),
             CommandKind::Release { group, replica, term, .. } => Ok(self.release(group, replica, term)),

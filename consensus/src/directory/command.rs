@@ -14,7 +14,7 @@ use quorate_proto::v1::Failover;
 
 use super::schema::{required_field, CommandError, MAX_SUPPORTED_LEVEL, SCHEMA};
 use super::topic_command::TopicCommand;
-use super::Directory;
+use super::{Directory, GroupCommand};
 
 /// The number of replicas of a partition.
 pub const REPLICATION_FACTOR: usize = 3;
@@ -77,6 +77,8 @@ pub enum CommandKind {
     },
     /// Alters, deletes or restores a topic.
     Topic(TopicCommand),
+    /// Changes, resets or deletes a consumer group.
+    ConsumerGroup(GroupCommand),
     /// Permits elections (protocol P1). The death of a node and the permits for all its partitions are one command. The
     /// basis of each permit is computed at apply, from the directory alone. A permit without the next epoch is skipped.
     IssuePermits {
@@ -228,6 +230,7 @@ impl DirectoryCommand {
                 })
             }
             CommandKind::Topic(command) => command.to_wire(),
+            CommandKind::ConsumerGroup(command) => Kind::ConsumerGroup(command.to_wire()),
             CommandKind::IssuePermits { death, permits } => Kind::Permits(wire::IssuePermits {
                 death: death.as_ref().map(Death::to_wire),
                 permits: permits.iter().cloned().map(Into::into).collect(),
@@ -341,6 +344,7 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
         Kind::AlterTopic(_) | Kind::DeleteTopic(_) | Kind::RestoreTopic(_) | Kind::AgeDeletedTopic(_) => {
             CommandKind::Topic(TopicCommand::from_wire(raw)?)
         }
+        Kind::ConsumerGroup(raw) => CommandKind::ConsumerGroup(GroupCommand::from_wire(raw)?),
         Kind::Permits(raw) => CommandKind::IssuePermits {
             death: raw.death.map(Death::from_wire).transpose()?,
             permits: raw.permits.into_iter().map(Permit::try_from).collect::<Result<_, _>>()?,

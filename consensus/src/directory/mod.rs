@@ -1,16 +1,19 @@
 //! The directory: the observers' replicated state machine. It holds nodes, topics, partitions, permits, leases,
-//! releases, deaths and failover records, and changes only through committed commands (protocol P1, L1, S2).
+//! releases, deaths, failover records and consumer groups, and changes only through committed commands (protocol P1,
+//! L1, S2).
 //!
 //! IDs are never reused and versions only grow. A death, release or grant is never undone. A lagging observer may
 //! therefore refuse a request based on its state, but must not approve one.
 //!
 //! - `model`: the records. `command`, `topic_command`, `schema`: the log entries. `snapshot`: the encoded state.
 //! - `apply`: dispatches commands to `leadership`, `membership`, `topics`, `accept_time` and `rebuild`.
+//! - `groups`: consumer groups, with their own records and commands.
 //! - `placement`, `key_capacity`: where a new topic goes, and whether it fits. `operations`: idempotent retries.
 
 mod accept_time;
 mod apply;
 mod command;
+pub(crate) mod groups;
 mod key_capacity;
 mod leadership;
 mod membership;
@@ -35,6 +38,9 @@ use quorate_proto::v1::{AuditRecord, Failover};
 
 pub use apply::{Applied, ApplyOutcome};
 pub use command::{CommandKind, Death, DirectoryCommand, Lease, Placement, REPLICATION_FACTOR};
+pub use groups::{
+    ConsumerGroup, ConsumerGroups, GroupChange, GroupCommand, Member, MemberUpdate, Ownership, Subscription,
+};
 pub(crate) use key_capacity::replicas_per_node;
 pub use membership::{Task, MAX_TASKS};
 pub use model::{Deletion, Node, Partition, Route, Topic};
@@ -83,6 +89,7 @@ pub struct Directory {
     /// The replicas of purged topics, with their nodes, oldest first.
     purged: VecDeque<(GroupId, ReplicaId, NodeId)>,
     feature_level: FeatureLevel,
+    consumer_groups: ConsumerGroups,
 }
 
 impl Default for Directory {
@@ -108,6 +115,7 @@ impl Default for Directory {
             audit: VecDeque::new(),
             purged: VecDeque::new(),
             feature_level: FIRST_LEVEL,
+            consumer_groups: ConsumerGroups::default(),
         }
     }
 }
@@ -277,6 +285,7 @@ impl Directory {
             address: peer.registration.address.clone(),
             incarnation: peer.registration.incarnation,
         };
+        let directives = self.consumer_groups.directives();
         let hosted = self.partitions.values().filter_map(|p| {
             let replica = p.assigned_to(node, &self.nodes)?;
             // A lost or abandoned replica is never hosted again. The node waits for its replacement (protocol M1, B2).
@@ -296,7 +305,7 @@ impl Directory {
                 change: p.change,
                 retention: topic.map(|t| t.retention).unwrap_or_default(),
                 deleted: topic.is_some_and(|t| t.deleted.is_some()),
-                consumer_groups: Vec::new(),
+                consumer_groups: directives.of(p.topic, p.number),
             })
         });
         Assignments {

@@ -37,11 +37,12 @@ impl Directory {
         self.topics.is_empty() && self.partitions.is_empty()
     }
 
-    /// Encodes the copy that data nodes cache. It omits the failover records.
+    /// Encodes the copy that data nodes cache. It omits the failover records and the members of consumer groups.
     #[must_use]
     pub fn encode_for_nodes(&self) -> Bytes {
         let mut copy = self.clone();
         copy.failovers.clear();
+        copy.consumer_groups.clear_members();
         copy.encode()
     }
 
@@ -62,6 +63,7 @@ impl Directory {
         advanced.next_group = GroupId(self.next_group.max(newest.0.next()).get().saturating_add(ID_JUMP));
         advanced.next_replica = ReplicaId(self.next_replica.max(newest.1.next()).get().saturating_add(ID_JUMP));
         advanced.next_task = TaskId(self.next_task.get().saturating_add(ID_JUMP));
+        advanced.consumer_groups.advance_epoch();
         for partition in advanced.partitions.values_mut() {
             let PartitionEvidence { epoch, leader } = evidence(partition.group);
             partition.permit_epoch = PermitEpoch(partition.permit_epoch.max(epoch).get().saturating_add(EPOCH_JUMP));

@@ -17,7 +17,7 @@ use quorate_proto::v1::{AuditRecord, Failover};
 use super::command::{registration_from_wire, registration_to_wire, Lease};
 use super::schema::{MAX_SUPPORTED_LEVEL, SCHEMA};
 use super::topic_command::millis;
-use super::{Deletion, Directory, Node, Partition, Task, Topic};
+use super::{ConsumerGroups, Deletion, Directory, Node, Partition, Task, Topic};
 
 /// Why a snapshot cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -75,6 +75,7 @@ impl Directory {
             partitions: self.partitions.values().map(partition_to_wire).collect(),
             failovers: self.failovers.iter().map(|f| f.encode_to_vec().into()).collect(),
             feature_level: self.feature_level.get().into(),
+            consumer_groups: Some(self.consumer_groups.to_wire()),
             next_task: self.next_task.get(),
             tasks: self.tasks.iter().map(task_to_wire).collect(),
             audit: self.audit.iter().map(|record| record.encode_to_vec().into()).collect(),
@@ -114,6 +115,8 @@ impl Directory {
             // Task IDs start at 1.
             next_task: TaskId(raw.next_task.max(1)),
             feature_level: known_level(raw.feature_level)?,
+            consumer_groups: ConsumerGroups::from_wire(raw.consumer_groups.unwrap_or_default())
+                .map_err(invalid_record)?,
             ..Self::default()
         };
         for record in raw.nodes {

@@ -84,6 +84,7 @@ impl Directory {
             (TopicCommand::Delete { grace_period, principal, effect, .. }, None) if !grace_period.is_zero() => {
                 topic.deleted = Some(Deletion { at, remaining: grace_period });
                 self.topic_ids.remove(&name);
+                self.consumer_groups.on_topic_deleted(id);
                 record(principal, "topic delete", id.to_string(), effect)
             }
             (TopicCommand::Restore { principal, .. }, Some(_)) => {
@@ -116,6 +117,7 @@ impl Directory {
     /// Removes the topic permanently. The next assignments tell its nodes to delete the data.
     fn purge(&mut self, at: LogTime, id: TopicId) {
         let Some(topic) = self.topics.remove(&id) else { return };
+        self.consumer_groups.on_topic_purged(id);
         let groups: BTreeSet<GroupId> = topic.groups.into_iter().collect();
         for partition in groups.iter().filter_map(|group| self.partitions.remove(group)) {
             let replicas = partition.all_replicas().chain(partition.retired.iter().copied());

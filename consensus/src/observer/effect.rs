@@ -5,7 +5,9 @@ use quorate_proto::control::{DiskSpace, LastHeard, LogIntegrity, SessionDown};
 use quorate_proto::ids::{DirectoryVersion, Incarnation, LogIndex, NodeId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
+use quorate_proto::v1;
 
+use super::groups::GroupEvent;
 use crate::effect::{Note, PersistWrite};
 use crate::envelope::{Envelope, TrafficClass};
 use crate::space::BallastAction;
@@ -38,6 +40,16 @@ pub enum ObserverEffect {
         /// The session.
         session: Ticket,
     },
+    /// Send a response to a member of a consumer group. An error ends the stream. An assignment may replace an earlier
+    /// one that is still queued.
+    Member {
+        /// The member's stream.
+        stream: Ticket,
+        /// The response.
+        response: Box<v1::JoinResponse>,
+    },
+    /// Log and count a change of a consumer group's members.
+    GroupEvent(GroupEvent),
     /// The directory changed: push route deltas and refresh the sled view. Read it with `ObserverCore::directory`.
     DirectoryChanged {
         /// New version.

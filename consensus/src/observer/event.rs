@@ -6,6 +6,7 @@ use quorate_proto::ids::{
     GroupId, LogIndex, NodeId, OperationId, PartitionNo, PersistId, TaskId, Term, Ticket, TopicId,
 };
 use quorate_proto::time::LogTime;
+use quorate_proto::v1;
 
 use crate::envelope::Envelope;
 use crate::space::DiskSample;
@@ -63,6 +64,21 @@ pub enum AdminRequest {
         id: Option<TopicId>,
         /// Identifies the call across retries.
         operation: OperationId,
+        /// The caller, for the audit record.
+        principal: String,
+    },
+    /// Resets a consumer group's offsets according to a plan (protocol G3).
+    ResetGroup {
+        /// The request, with the token from [`plan_group_reset`](super::ObserverCore::plan_group_reset). Its
+        /// `operation_id` is ignored.
+        request: Box<v1::ResetGroupRequest>,
+        /// The caller, for the audit record.
+        principal: String,
+    },
+    /// Deletes a consumer group and its offsets (protocol G3).
+    DeleteGroup {
+        /// The group's name.
+        group: String,
         /// The caller, for the audit record.
         principal: String,
     },
@@ -174,6 +190,28 @@ pub enum ObserverEvent {
     SessionClosed {
         /// The session.
         session: Ticket,
+    },
+    /// A member of a consumer group opened a stream (protocol G5).
+    MemberStreamOpened {
+        /// Identifies the stream. It is unique within the process.
+        stream: Ticket,
+        /// The caller.
+        principal: String,
+    },
+    /// A message on a member's stream. It is ignored if the stream has ended.
+    MemberHeartbeat {
+        /// The stream.
+        stream: Ticket,
+        /// The message.
+        heartbeat: Box<v1::MemberHeartbeat>,
+    },
+    /// A member's stream ended.
+    MemberStreamClosed {
+        /// The stream.
+        stream: Ticket,
+        /// The connection fell silent, so the member has until its session timeout to return. Otherwise the member or
+        /// its host closed the stream, and the member is removed at once.
+        timed_out: bool,
     },
     /// A supervisor reports a process exit. Answered when it is logged or refused.
     ExitNotice {

@@ -17,6 +17,7 @@
 //! | `log` | the Raft group that replicates the directory: proposals, snapshots, leadership |
 //! | `nodes` | sessions with data nodes, their registration, and exit notices |
 //! | `control` | the leader's control of partitions: elections, leases, handoffs, repairs |
+//! | `groups` | the leader's coordination of consumer groups: member sessions, resets |
 //! | `outages` | failover and stall records |
 //! | `health` | the observer's own health: disk, rejoin barrier, leadership transfer |
 //! | `time` | cluster time and steady time |
@@ -32,6 +33,7 @@ mod control;
 mod core;
 pub mod effect;
 pub mod event;
+mod groups;
 mod health;
 mod log;
 mod nodes;
@@ -46,6 +48,7 @@ pub use admin::rebuild::RebuildPlan;
 pub use admin::topics::DeletionPlan;
 pub use effect::ObserverEffect;
 pub use event::ObserverEvent;
+pub use groups::{GroupEvent, GroupEventKind, RemovalCause};
 
 #[cfg(test)]
 mod tests;

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 
 use super::file_writer::FileWriter;
 use super::log_integrity::{self, IntegrityVerdict, FLUSHES};
+use super::member_streams::MemberStreams;
 use super::metrics::Metrics;
 use super::route_publisher::RoutePublisher;
 use super::senders::{PeerSender, WalSender, MAILBOX_CAPACITY};
@@ -86,6 +87,7 @@ pub(super) fn boot(config: Arc<ObserverConfig>, closing: watch::Sender<bool>) ->
         files,
         routes,
         sessions: BTreeMap::new(),
+        members: MemberStreams::default(),
         replies: BTreeMap::new(),
         next_ticket: Ticket::ZERO,
         effects: Vec::new(),

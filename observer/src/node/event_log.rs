@@ -1,8 +1,10 @@
-//! Logs one line per event that matters to an operator: registrations, deaths, leader changes and failovers.
+//! Logs one line per event that matters to an operator: registrations, deaths, leader changes, failovers, audit
+//! records, and changes of consumer groups.
 
 use std::collections::BTreeMap;
 
 use quorate_consensus::directory::Directory;
+use quorate_consensus::observer::{GroupEvent, GroupEventKind, RemovalCause};
 use quorate_proto::ids::{Incarnation, NodeId};
 use quorate_proto::v1::Failover;
 
@@ -17,15 +19,20 @@ const MAX_LEADER_LINES: usize = 20;
 pub(super) struct EventLog {
     nodes: BTreeMap<NodeId, (Incarnation, Incarnation)>,
     last_failover_id: u64,
+    last_audit_id: u64,
 }
 
 impl EventLog {
     /// Treats the contents of `directory` as already logged.
     pub(super) fn new(directory: &Directory) -> Self {
-        Self { nodes: nodes(directory), last_failover_id: directory.failovers().back().map_or(0, |f| f.id) }
+        Self {
+            nodes: nodes(directory),
+            last_failover_id: directory.failovers().back().map_or(0, |f| f.id),
+            last_audit_id: directory.audit().back().map_or(0, |record| record.id),
+        }
     }
 
-    /// Logs new registrations, deaths and failovers.
+    /// Logs new registrations, deaths, audit records and failovers.
     pub(super) fn log_directory_changes(&mut self, directory: &Directory, metrics: &Metrics) {
         let now = nodes(directory);
         for (node, (registered, dead)) in &now {
@@ -39,6 +46,7 @@ impl EventLog {
             }
         }
         self.nodes = now;
+        self.log_audit_records(directory);
         let new_failovers = directory.failovers().iter().rev().take_while(|f| f.id > self.last_failover_id);
         let new_failovers: Vec<&Failover> = new_failovers.collect();
         for failover in new_failovers.into_iter().rev() {
@@ -71,6 +79,17 @@ impl EventLog {
         }
     }
 
+    fn log_audit_records(&mut self, directory: &Directory) {
+        let audit = directory.audit();
+        for record in audit.range(audit.partition_point(|record| record.id <= self.last_audit_id)..) {
+            tracing::info!(
+                id = record.id, principal = %record.principal, operation = record.operation, subject = record.subject,
+                arguments = record.arguments, effect = record.effect, "audit record"
+            );
+        }
+        self.last_audit_id = audit.back().map_or(0, |record| record.id);
+    }
+
     /// Logs the partitions whose leader changed.
     pub(super) fn log_leader_changes(&self, before: &RouteTable, after: &RouteTable) {
         let old: BTreeMap<(&str, u32), (u64, u64)> =
@@ -93,6 +112,20 @@ impl EventLog {
         }
         if more > 0 {
             tracing::info!(more, "more partitions changed their leader");
+        }
+    }
+}
+
+/// Logs a change of a consumer group's members.
+pub(super) fn log_group_event(GroupEvent { group, member, kind }: &GroupEvent) {
+    match *kind {
+        GroupEventKind::Joined => tracing::info!(%group, member, "group member joined"),
+        GroupEventKind::Removed(cause @ RemovalCause::SessionTimeout) => {
+            tracing::warn!(%group, member, cause = cause.name(), "group member removed");
+        }
+        GroupEventKind::Removed(cause) => tracing::info!(%group, member, cause = cause.name(), "group member removed"),
+        GroupEventKind::RevokeTimedOut(partition) => {
+            tracing::warn!(%group, member, partition = partition.get(), "group member did not release in time");
         }
     }
 }

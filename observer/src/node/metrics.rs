@@ -1,10 +1,13 @@
 //! Metrics of an observer. Gauges are refreshed once a second.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metrics::{counter, gauge, histogram, Counter, Gauge, Unit};
-use quorate_consensus::observer::ObserverCore;
+use quorate_consensus::directory::ConsumerGroups;
+use quorate_consensus::observer::{GroupEventKind, ObserverCore};
 use quorate_host::telemetry::{Metric, MetricKind};
+use quorate_proto::groups::GroupName;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1::Failover;
 
@@ -75,6 +78,10 @@ pub(super) const METRICS: &[Metric] = &[
         "Duration of a failover, from when the old leader last served to the first acknowledgement",
     ),
     metric("quorate_failover_phase_seconds", H, Unit::Seconds, "Duration of one phase of a failover"),
+    metric("quorate_group_members", G, Unit::Count, "Members of a consumer group"),
+    metric("quorate_group_joins_total", C, Unit::Count, "Members that joined a consumer group"),
+    metric("quorate_group_removals_total", C, Unit::Count, "Members removed from a consumer group, by cause"),
+    metric("quorate_group_revoke_timeouts_total", C, Unit::Count, "Partitions that a member did not release in time"),
 ];
 
 /// The handles of the metrics without labels.
@@ -90,6 +97,8 @@ pub(super) struct Metrics {
     leaderless: Gauge,
     lease_min: Gauge,
     permits: Counter,
+    /// The consumer groups at the last refresh.
+    groups: BTreeSet<GroupName>,
 }
 
 #[allow(clippy::cast_precision_loss)]
@@ -111,6 +120,7 @@ impl Metrics {
             leaderless: gauge!("quorate_partitions_without_leader"),
             lease_min: gauge!("quorate_lease_remaining_min_seconds"),
             permits: counter!("quorate_permits_pushed_total"),
+            groups: BTreeSet::new(),
         }
     }
 
@@ -137,8 +147,35 @@ impl Metrics {
         histogram!("quorate_failover_seconds").record(total);
     }
 
-    pub(super) fn refresh(&self, core: &ObserverCore, sessions: usize, watchers: usize, wal_queue: u64, now: BootTime) {
+    pub(super) fn group_event(&self, kind: GroupEventKind) {
+        let counter = match kind {
+            GroupEventKind::Joined => counter!("quorate_group_joins_total"),
+            GroupEventKind::Removed(cause) => counter!("quorate_group_removals_total", "cause" => cause.name()),
+            GroupEventKind::RevokeTimedOut(_) => counter!("quorate_group_revoke_timeouts_total"),
+        };
+        counter.increment(1);
+    }
+
+    /// The exporter cannot drop a series, so a deleted group reports NaN, which triggers no alert.
+    fn refresh_groups(&mut self, groups: &ConsumerGroups) {
+        self.groups.extend(groups.iter().map(|(name, _)| name.clone()));
+        self.groups.retain(|name| {
+            let members = groups.get(name).map(|group| float(group.members.len() as u64));
+            gauge!("quorate_group_members", "group" => name.to_string()).set(members.unwrap_or(f64::NAN));
+            members.is_some()
+        });
+    }
+
+    pub(super) fn refresh(
+        &mut self,
+        core: &ObserverCore,
+        sessions: usize,
+        watchers: usize,
+        wal_queue: u64,
+        now: BootTime,
+    ) {
         let directory = core.directory();
+        self.refresh_groups(directory.consumer_groups());
         self.leader.set(if core.is_leading() { 1.0 } else { 0.0 });
         self.term.set(float(core.term().get()));
         self.sessions.set(float(sessions as u64));

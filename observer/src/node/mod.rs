@@ -1,7 +1,7 @@
 //! The observer process: start, event loop and shutdown.
 //!
 //! - `boot`, `log_integrity`: recovery from the disk.
-//! - `shell`: the event loop's handler. It uses `file_writer` and `route_publisher`.
+//! - `shell`: the event loop's handler. It uses `file_writer`, `route_publisher` and `member_streams`.
 //! - `serve`, `senders`: the listeners, and the adapters that feed the mailbox.
 //! - `metrics`, `event_log`: what operators see.
 
@@ -9,6 +9,7 @@ mod boot;
 mod event_log;
 mod file_writer;
 mod log_integrity;
+mod member_streams;
 mod metrics;
 mod route_publisher;
 mod senders;

@@ -8,18 +8,20 @@ use quorate_host::listen::Incoming;
 use quorate_host::transport::{peer_server, server, InMemorySnapshots, PeerSink, TransportConfig};
 use quorate_proto::v1::admin_server::AdminServer;
 use quorate_proto::v1::directory_server::DirectoryServer;
+use quorate_proto::v1::groups_server::GroupsServer;
 use quorate_proto::DESCRIPTORS;
 use tokio::sync::watch;
 
 use crate::config::ObserverConfig;
 use crate::event::ShellEvent;
-use crate::services::{CoreHandle, DirectoryService, SessionService};
+use crate::services::{CoreHandle, DirectoryService, GroupsService, SessionService};
 
 /// The maximum number of concurrent calls on one connection. It bounds the pending requests of one client.
 const MAX_CONCURRENT_STREAMS: u32 = 1_024;
 /// A connection is pinged after this much silence.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// The timeout of a ping. A half-open session is closed before its node is suspected for silence.
+/// The timeout of a ping. A half-open session is closed before its node is suspected for silence. The
+/// `Groups` service relies on this value to recognise a failed keep-alive.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The inputs of [`start`].
@@ -45,6 +47,7 @@ pub(super) fn start(services: Services<'_>) {
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .with_service_name("quorate.v1.Directory")
             .with_service_name("quorate.v1.Admin")
+            .with_service_name("quorate.v1.Groups")
             .with_service_name("grpc.health.v1.Health")
     };
     let router = server()
@@ -53,6 +56,7 @@ pub(super) fn start(services: Services<'_>) {
         .max_concurrent_streams(Some(MAX_CONCURRENT_STREAMS))
         .add_service(directory)
         .add_service(admin)
+        .add_service(GroupsService::server(core.clone()))
         .add_service(SessionService::server(core))
         .add_service(health_service)
         .add_service(reflection().build_v1().expect("the generated descriptors are valid"))
@@ -69,9 +73,11 @@ pub(super) fn start(services: Services<'_>) {
     tokio::spawn(async move {
         health.set_serving::<DirectoryServer<DirectoryService>>().await;
         health.set_serving::<AdminServer<DirectoryService>>().await;
+        health.set_serving::<GroupsServer<GroupsService>>().await;
         let _ = closing.wait_for(|closing| *closing).await;
         health.set_not_serving::<DirectoryServer<DirectoryService>>().await;
         health.set_not_serving::<AdminServer<DirectoryService>>().await;
+        health.set_not_serving::<GroupsServer<GroupsService>>().await;
     });
     let router = server().add_service(peer_server(&transport, sink, Arc::new(InMemorySnapshots)));
     tokio::spawn(async move {

@@ -23,9 +23,10 @@ use quorate_proto::v1;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::file_writer::FileWriter;
-use super::log_integrity;
+use super::member_streams::MemberStreams;
 use super::metrics::Metrics;
 use super::route_publisher::RoutePublisher;
+use super::{event_log, log_integrity};
 use crate::config::ObserverConfig;
 use crate::event::{OpenedSession, Request, ShellEvent};
 use crate::files::SnapshotFile;
@@ -58,6 +59,7 @@ pub(super) struct Shell {
     pub files: FileWriter,
     pub routes: RoutePublisher,
     pub sessions: BTreeMap<Ticket, SessionHandle>,
+    pub members: MemberStreams,
     /// Exit notices and administrative requests that wait for their answer.
     pub replies: BTreeMap<Ticket, ReplySender>,
     pub next_ticket: Ticket,
@@ -91,9 +93,17 @@ impl Shell {
     fn on_request(&mut self, request: Request) {
         match request {
             Request::OpenSession(reply) => self.open_session(reply),
+            Request::OpenMemberStream(principal, reply) => {
+                // If the caller has disconnected, the core ends the stream when no heartbeat arrives.
+                let stream = self.ticket();
+                let _ = reply.send(self.members.open(stream));
+                self.dispatch(ObserverEvent::MemberStreamOpened { stream, principal });
+            }
             Request::Session(event) => {
-                if let ObserverEvent::SessionClosed { session } = &event {
-                    self.sessions.remove(session);
+                match &event {
+                    ObserverEvent::SessionClosed { session } => drop(self.sessions.remove(session)),
+                    ObserverEvent::MemberStreamClosed { stream, .. } => self.members.remove(*stream),
+                    _ => {}
                 }
                 self.dispatch(event);
             }
@@ -110,6 +120,9 @@ impl Shell {
                 let ticket = self.ticket();
                 self.replies.insert(ticket, reply);
                 self.dispatch(ObserverEvent::Admin { ticket, request });
+            }
+            Request::PlanGroupReset(request, reply) => {
+                let _ = reply.send(self.core.plan_group_reset(self.clock.now(), &request));
             }
             Request::Watch(client, topics, reply) => self.watch(client, topics, reply),
             Request::ListClients(reply) => drop(reply.send(self.routes.clients())),
@@ -178,6 +191,11 @@ impl Shell {
                 self.send_to_node(session, *message);
             }
             ObserverEffect::CloseSession { session } => drop(self.sessions.remove(&session)),
+            ObserverEffect::Member { stream, response } => self.members.send(stream, *response),
+            ObserverEffect::GroupEvent(event) => {
+                self.metrics.group_event(event.kind);
+                event_log::log_group_event(&event);
+            }
             ObserverEffect::DirectoryChanged { .. } | ObserverEffect::Restored { .. } => {
                 self.routes.mark_stale();
                 self.files.mark_view_stale();
@@ -324,6 +342,7 @@ impl EventHandler for Shell {
             self.closing.send_replace(true);
             self.routes.close();
             self.sessions.clear();
+            self.members.close();
             return ControlFlow::Break(());
         }
         ControlFlow::Continue(())

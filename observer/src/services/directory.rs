@@ -103,15 +103,7 @@ impl DirectoryService {
 
     /// Sends an administrative request to the core and waits for its outcome.
     pub(super) async fn admin(&self, request: AdminRequest) -> Result<(), Refusal> {
-        let (reply, done) = oneshot::channel();
-        self.core.try_send(Request::Admin(request, reply))?;
-        self.core.await_reply(done).await?.map_err(|mut refusal| {
-            let address = refusal.leader.and_then(|leader| self.core.config.address_of(leader));
-            if let Some(address) = address.filter(|_| refusal.reason == Reason::NotLeader) {
-                refusal.action = format!("send the request to the observer leader at {address}");
-            }
-            refusal
-        })
+        self.core.admin(request).await
     }
 
     async fn partition(&self, name: String, number: PartitionNo) -> Result<v1::PartitionDescription, Refusal> {
@@ -424,7 +416,7 @@ impl Admin for DirectoryService {
 }
 
 /// The caller's identity for audit records. There is no authentication, so it is the caller's IP address.
-fn principal<T>(call: &Call<T>) -> String {
+pub(super) fn principal<T>(call: &Call<T>) -> String {
     let from = call.remote_addr().map_or_else(|| "unknown".to_owned(), |address| address.ip().to_string());
     format!("anonymous@{from}")
 }

@@ -3,6 +3,7 @@
 pub mod describe;
 mod directory;
 mod explain;
+mod groups;
 mod session;
 mod tasks;
 mod topics;
@@ -10,14 +11,16 @@ mod topics;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::observer::ObserverCore;
 use quorate_host::event_loop::MailboxSender;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 use tokio::sync::oneshot;
 
-pub use crate::event::{CoreQuery, OpenedSession, Request};
+pub use crate::event::{CoreQuery, OpenedMemberStream, OpenedSession, Request};
 pub use directory::DirectoryService;
+pub use groups::GroupsService;
 pub use session::SessionService;
 
 use crate::config::ObserverConfig;
@@ -27,6 +30,8 @@ use crate::event::ShellEvent;
 pub const MAX_MESSAGE_BYTES: usize = 5 << 20;
 /// The timeout for the event loop's reply. An observer that has lost its majority may never reply.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval at which a full mailbox is polled for capacity.
+const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The services' handle to the event loop.
 #[derive(Clone)]
@@ -52,8 +57,10 @@ impl CoreHandle {
         })
     }
 
-    fn has_capacity(&self) -> bool {
-        self.mailbox.has_capacity()
+    async fn wait_for_capacity(&self) {
+        while !self.mailbox.has_capacity() {
+            tokio::time::sleep(BACKPRESSURE_POLL_INTERVAL).await;
+        }
     }
 
     fn subject(&self) -> String {
@@ -69,6 +76,22 @@ impl CoreHandle {
             Ok(Err(_)) => Err(timed_out("the observer is shutting down")),
             Err(_) => Err(timed_out("the observers did not decide in time").retry_after(Duration::from_millis(200))),
         }
+    }
+
+    /// Sends an administrative request to the core and waits for its outcome.
+    async fn admin(&self, request: AdminRequest) -> Result<(), Refusal> {
+        let (reply, done) = oneshot::channel();
+        self.try_send(Request::Admin(request, reply))?;
+        self.await_reply(done).await?.map_err(|refusal| self.with_leader_address(refusal))
+    }
+
+    /// Adds the observer leader's address to a `NOT_LEADER` refusal.
+    fn with_leader_address(&self, mut refusal: Refusal) -> Refusal {
+        let address = refusal.leader.and_then(|leader| self.config.address_of(leader));
+        if let Some(address) = address.filter(|_| refusal.reason == Reason::NotLeader) {
+            refusal.action = format!("send the request to the observer leader at {address}");
+        }
+        refusal
     }
 
     /// Runs a read-only query on the core, inside the event loop.

@@ -1,7 +1,6 @@
 //! Sessions with data nodes, and their supervisors' exit notices (protocol S2).
 
 use std::pin::Pin;
-use std::time::Duration;
 
 use quorate_consensus::observer::ObserverEvent;
 use quorate_proto::control::SessionUp;
@@ -20,8 +19,6 @@ use super::{CoreHandle, OpenedSession, Request};
 
 /// Large enough for a heartbeat with thousands of reports, and for the directory copy that every node caches.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
-/// The interval at which a full mailbox is polled for capacity.
-const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The maximum number of queued replies per supervisor.
 const REPLY_QUEUE_CAPACITY: usize = 16;
 
@@ -57,9 +54,7 @@ async fn forward_inbound(
         let Ok(Some(message)) = message else { break };
         match SessionUp::try_from(message) {
             Ok(message) => {
-                while !core.has_capacity() {
-                    tokio::time::sleep(BACKPRESSURE_POLL_INTERVAL).await;
-                }
+                core.wait_for_capacity().await;
                 core.send(Request::Session(ObserverEvent::Session { session, message: Box::new(message) }));
             }
             Err(error) => {

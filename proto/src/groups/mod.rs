@@ -23,6 +23,8 @@ pub const TOPIC_GROUPS_MAX: usize = 128;
 pub const GROUP_PARTITIONS_MAX: usize = 20_000;
 /// Maximum number of members of one group.
 pub const GROUP_MEMBERS_MAX: usize = 1_024;
+/// Maximum number of members of all groups together. It bounds the size of the directory.
+pub const MEMBERS_MAX: usize = 20_000;
 
 /// How often a member sends a heartbeat.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);

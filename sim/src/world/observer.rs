@@ -347,6 +347,7 @@ impl<P: Policy> World<P> {
             }
             ObserverEffect::SaveSteadyTime(time) => self.observer_mut(id).steady_time = Some(time),
             ObserverEffect::Note(_) | ObserverEffect::Ballast(_) => {}
+            ObserverEffect::Member { .. } | ObserverEffect::GroupEvent(_) => {}
             ObserverEffect::RejoinStatus { integrity: memory, text } => {
                 self.log(format_args!("observer-{}: {text}", id.0));
                 if memory == LogIntegrity::Intact {

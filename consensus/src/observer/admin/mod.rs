@@ -15,7 +15,7 @@ pub mod explain;
 mod feature_level;
 mod leaders;
 mod lookup;
-mod plan_token;
+pub mod plan_token;
 pub mod rebuild;
 mod replicas;
 pub mod topics;
@@ -26,6 +26,7 @@ use quorate_proto::refusal::Refusal;
 use super::context::{AdminCall, Context};
 use super::control::Controller;
 use super::event::AdminRequest;
+use super::groups::{self, ResetPlans};
 use super::health::{DiskHealth, RejoinBarrier};
 use super::nodes::Sessions;
 use crate::policy::{Policy, Rule};
@@ -36,6 +37,7 @@ pub struct AdminHandler<'a> {
     pub sessions: &'a Sessions,
     pub disk: &'a DiskHealth,
     pub rejoin: &'a RejoinBarrier,
+    pub reset_plans: &'a ResetPlans,
 }
 
 impl AdminHandler<'_> {
@@ -78,6 +80,12 @@ impl AdminHandler<'_> {
             }
             AdminRequest::RestoreTopic { name, id, operation, principal } => {
                 topics::restore(ctx, call_with(operation), &name, id, principal)
+            }
+            AdminRequest::ResetGroup { request, principal } => {
+                self.reset_plans.execute(ctx, call, self.sessions, &request, &principal)
+            }
+            AdminRequest::DeleteGroup { group, principal } => {
+                groups::delete(ctx, call, self.sessions, &group, &principal)
             }
             AdminRequest::Handoff { topic, partition, to, pin } => {
                 leaders::hand_off(ctx, call, self.controller, (&topic, partition), &to, pin)

@@ -268,7 +268,7 @@ impl Controller {
             Pending::Permits { groups, .. } => self.elections.on_permits_settled(groups),
             Pending::Release(replica, term) => self.elections.on_release_settled(*replica, *term),
             Pending::MembershipChange(group) => self.repairs.on_proposal_settled(*group),
-            Pending::Detached | Pending::Register(..) | Pending::Admin(_) => {}
+            Pending::Detached | Pending::Register(..) | Pending::Admin(_) | Pending::ConsumerGroup(_) => {}
         }
     }
 

@@ -8,6 +8,7 @@ use quorate_proto::control::{LogIntegrity, ObserverInfo};
 use quorate_proto::ids::{GroupId, NodeId, OperationId, PartitionNo, Term};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
+use quorate_proto::v1;
 
 use super::admin::accept_time::{self, TimePlan};
 use super::admin::break_glass::{self, BreakGlassPlan};
@@ -17,6 +18,7 @@ use super::admin::topics::{self, DeletionPlan, PurgeTimers};
 use super::config::{ObserverConfig, StartError};
 use super::context::SharedState;
 use super::control::Controller;
+use super::groups::{self, GroupCoordinator};
 use super::health::{DiskHealth, LeaderTransfer, RejoinBarrier};
 use super::log::DirectoryLog;
 use super::nodes::{ExitNotices, Registrar, Sessions};
@@ -37,6 +39,7 @@ pub struct ObserverCore<P: Policy = Production> {
     registrar: Registrar,
     exit_notices: ExitNotices,
     controller: Controller,
+    groups: GroupCoordinator,
     purge_timers: PurgeTimers,
     disk: DiskHealth,
     rejoin: RejoinBarrier,
@@ -63,6 +66,7 @@ impl<P: Policy> ObserverCore<P> {
             registrar: Registrar::default(),
             exit_notices: ExitNotices::default(),
             controller: Controller::default(),
+            groups: GroupCoordinator::default(),
             purge_timers: PurgeTimers::default(),
             disk: DiskHealth::default(),
             rejoin: RejoinBarrier::new(cfg.log_integrity, now),
@@ -216,6 +220,41 @@ impl<P: Policy> ObserverCore<P> {
     /// `NOT_LEADER`.
     pub fn time_plan(&self, now: BootTime) -> Result<TimePlan, Refusal> {
         accept_time::plan(&self.state, now)
+    }
+
+    /// Lists the consumer groups.
+    ///
+    /// # Errors
+    /// `NOT_LEADER`; `NEEDS_OPERATOR` while the directory must be rebuilt.
+    pub fn list_groups(&self) -> Result<v1::ListGroupsResponse, Refusal> {
+        groups::list(&self.state, &self.sessions)
+    }
+
+    /// Describes a consumer group.
+    ///
+    /// # Errors
+    /// As [`Self::list_groups`]; `INVALID_ARGUMENT`; `UNKNOWN_GROUP`.
+    pub fn describe_group(&self, now: BootTime, name: &str) -> Result<v1::GroupDescription, Refusal> {
+        self.groups.describe(&self.state, now, &self.sessions, name)
+    }
+
+    /// Previews the reset of a consumer group, and keeps the plan for 10 minutes (protocol G3).
+    ///
+    /// # Errors
+    /// As [`Self::describe_group`]; `UNKNOWN_TOPIC`; `STALE_INCARNATION`; `GROUP_ACTIVE`; `OFFSET_OUT_OF_RANGE`;
+    /// `LIMIT_EXCEEDED`.
+    pub fn plan_group_reset(
+        &mut self,
+        now: BootTime,
+        request: &v1::ResetGroupRequest,
+    ) -> Result<v1::ResetGroupResponse, Refusal> {
+        self.groups.plans_mut().preview(&self.state, now, &self.sessions, request)
+    }
+
+    /// The offsets that a reset has set. Call it after the request has succeeded.
+    #[must_use]
+    pub fn executed_group_reset(&self, request: &v1::ResetGroupRequest) -> Vec<v1::PartitionReset> {
+        self.groups.plans().executed(self.directory(), request)
     }
 
     fn explainer(&self, now: BootTime) -> Explainer<'_, P> {

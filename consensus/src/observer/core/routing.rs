@@ -57,13 +57,22 @@ impl<P: Policy> ObserverCore<P> {
                 }
                 self.controller.forget_session(session);
             }
+            ObserverEvent::MemberStreamOpened { stream, principal } => {
+                self.groups.on_stream_opened(&mut self.state.context(now, out), &self.sessions, stream, &principal);
+            }
+            ObserverEvent::MemberHeartbeat { stream, heartbeat } => {
+                self.groups.on_heartbeat(&mut self.state.context(now, out), stream, *heartbeat);
+            }
+            ObserverEvent::MemberStreamClosed { stream, timed_out } => {
+                self.groups.on_stream_closed(&mut self.state.context(now, out), stream, timed_out);
+            }
             ObserverEvent::ExitNotice { ticket, notice } => {
                 let ctx = &mut self.state.context(now, out);
                 self.exit_notices.on_notice(ctx, ticket, &notice, |ctx, death| self.controller.on_exit(ctx, death));
             }
             ObserverEvent::Admin { ticket, request } => {
-                let Self { state, controller, sessions, disk, rejoin, .. } = self;
-                let mut admin = AdminHandler { controller, sessions, disk, rejoin };
+                let Self { state, controller, sessions, disk, rejoin, groups, .. } = self;
+                let mut admin = AdminHandler { controller, sessions, disk, rejoin, reset_plans: groups.plans() };
                 admin.handle(&mut state.context(now, out), ticket, request);
             }
             ObserverEvent::RoutesPushed { version } => self.controller.on_routes_pushed(version, now),
@@ -134,6 +143,7 @@ impl<P: Policy> ObserverCore<P> {
         }
         let ctx = &mut self.state.context(now, out);
         self.controller.on_round(ctx);
+        self.groups.on_round(ctx);
         self.purge_timers.on_round(ctx);
         self.controller.record_outages(ctx);
     }
@@ -318,6 +328,7 @@ impl<P: Policy> ObserverCore<P> {
         self.controller.on_proposal_settled(pending);
         match pending {
             Pending::Register(node, _) => self.registrar.on_proposal_settled(*node),
+            Pending::ConsumerGroup(group) => self.groups.on_proposal_settled(ctx, group),
             Pending::Admin(ticket) if !ctx.has_answered_admin(*ticket) => ctx.answer_admin(*ticket),
             Pending::Permits { death: Some(process), .. } => self.exit_notices.on_death_logged(ctx, *process),
             _ => {}
@@ -343,6 +354,7 @@ impl<P: Policy> ObserverCore<P> {
         let admin_requests = self.state.log.abandon_proposals();
         let ctx = &mut self.state.context(now, out);
         self.controller.on_leadership_lost(ctx);
+        self.groups.on_leadership_lost(ctx);
         self.registrar.on_leadership_lost();
         for ticket in admin_requests {
             let refusal = ctx.not_leader("topic").with_unknown_outcome();

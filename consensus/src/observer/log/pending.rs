@@ -1,5 +1,6 @@
 //! A command before and after it is applied: what waits for it, and what it did.
 
+use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 
@@ -25,6 +26,8 @@ pub enum Pending {
     MembershipChange(GroupId),
     /// The release of a leader's term.
     Release(ReplicaId, Term),
+    /// An update of this consumer group's members.
+    ConsumerGroup(GroupName),
 }
 
 /// A command that has been applied to the directory.

@@ -9,9 +9,10 @@ use quorate_proto::control::*;
 use quorate_proto::ids::*;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
+use quorate_proto::v1::JoinResponse;
 
 use crate::observer::event::AdminRequest;
-use crate::observer::{ObserverConfig, ObserverCore, ObserverEffect, ObserverEvent};
+use crate::observer::{GroupEvent, ObserverConfig, ObserverCore, ObserverEffect, ObserverEvent};
 
 pub use nodes::DataNode;
 
@@ -39,6 +40,9 @@ pub struct TestCluster {
     pub sent: Vec<(BootTime, NodeId, NodeId, SessionDown)>,
     pub admin: BTreeMap<Ticket, Result<DirectoryVersion, Refusal>>,
     pub exits: BTreeMap<Ticket, Vec<Result<(), Refusal>>>,
+    /// The responses on each member stream.
+    pub responses: BTreeMap<Ticket, Vec<JoinResponse>>,
+    pub group_events: Vec<GroupEvent>,
     pub fatal: Vec<String>,
     /// The observers' reports about the rejoin barrier.
     pub rejoin_reports: Vec<(NodeId, LogIntegrity, String)>,
@@ -119,6 +123,8 @@ impl TestCluster {
             sent: Vec::new(),
             admin: BTreeMap::new(),
             exits: BTreeMap::new(),
+            responses: BTreeMap::new(),
+            group_events: Vec::new(),
             fatal: Vec::new(),
             rejoin_reports: Vec::new(),
             restarts: Vec::new(),
@@ -352,6 +358,8 @@ impl TestCluster {
             ObserverEffect::AdminAnswer { ticket, result } => {
                 self.admin.insert(ticket, result);
             }
+            ObserverEffect::Member { stream, response } => self.responses.entry(stream).or_default().push(*response),
+            ObserverEffect::GroupEvent(event) => self.group_events.push(event),
             ObserverEffect::Restored { .. } => self.restored.push(observer),
             ObserverEffect::Fatal(why) => self.fatal.push(why),
             ObserverEffect::DiskSpaceChanged(_) | ObserverEffect::Ballast(_) | ObserverEffect::SaveSteadyTime(_) => {}
