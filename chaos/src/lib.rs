@@ -4,6 +4,7 @@
 //! - [`cluster`]: starts a cluster on this host, and injects process, network and disk faults.
 //! - [`workload`]: open-loop and closed-loop load generators.
 //! - [`audit`]: reads a load back and accounts for every record.
+//! - [`group`]: a consumer group of real processes, and its audit.
 //! - [`measure`]: latency, gaps, resource usage, metrics and failover statistics.
 //!
 //! The commands that are built from them:
@@ -16,6 +17,7 @@ pub mod bench;
 pub mod cluster;
 pub mod drill;
 mod error;
+pub mod group;
 pub mod measure;
 pub mod verify;
 pub mod workload;

@@ -29,7 +29,7 @@ pub enum RecordState {
 pub const UNKNOWN_OFFSET: u64 = u64::MAX;
 
 /// The state of every record of one load, by record number.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Ledger {
     run: u64,
     states: Vec<RecordState>,
@@ -134,14 +134,27 @@ impl Ledger {
         self.audit.acknowledged
     }
 
+    /// The number, partition and offset of every acknowledged record.
+    pub fn receipts(&self) -> impl Iterator<Item = (u64, u32, u64)> + '_ {
+        (0..).zip(&self.states).filter_map(|(index, state)| match *state {
+            RecordState::Acknowledged { partition, offset } => Some((index, partition, offset)),
+            _ => None,
+        })
+    }
+
     /// Checks a record that was read from the log. Records of other loads are ignored.
     pub fn read(&mut self, partition: u32, offset: u64, value: &[u8]) {
+        self.read_decoded(partition, offset, PayloadHeader::decode(value));
+    }
+
+    /// As [`Self::read`], with the result of [`PayloadHeader::decode`].
+    pub fn read_decoded(&mut self, partition: u32, offset: u64, header: Option<PayloadHeader>) {
         let part = partition as usize;
         if self.read_to.len() <= part {
             self.read_to.resize(part + 1, 0);
         }
         self.read_to[part] = self.read_to[part].max(offset + 1);
-        let Some(header) = PayloadHeader::decode(value) else {
+        let Some(header) = header else {
             self.audit.corrupt += 1;
             self.add_finding(format!("{partition}/{offset}: the payload was not written by any load"));
             return;
@@ -220,7 +233,7 @@ impl Ledger {
 }
 
 /// A set of record numbers, one bit each.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Bitmap(Vec<u64>);
 
 impl Bitmap {

@@ -15,7 +15,7 @@ use crate::measure::{LatencyMs, Percentiles, Second};
 pub struct Report {
     /// Version of the JSON format.
     pub schema: &'static str,
-    /// `publish`, `steady`, `failover` or `catch-up`.
+    /// `publish`, `steady`, `failover`, `catch-up` or `consume`.
     pub benchmark: &'static str,
     /// The benchmark's parameters.
     pub settings: BTreeMap<&'static str, serde_json::Value>,
@@ -26,7 +26,7 @@ pub struct Report {
     /// Payload acknowledged per second, in MB (10⁶ bytes).
     pub payload_mb_s: f64,
     /// Acknowledgement latency. In an open loop it counts from the time at which the record was due. For `catch-up`
-    /// it covers only the time in which the backlog was read.
+    /// it covers only the time in which the backlog was read, and for `consume` only the throughput measurement.
     pub latency_ms: LatencyMs,
     /// CPU time of all nodes, supervisors, observers and this client, per acknowledged record.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -49,6 +49,9 @@ pub struct Report {
     /// Set by `catch-up`.
     #[serde(flatten)]
     pub catch_up: Option<CatchUpFigures>,
+    /// Set by `consume`.
+    #[serde(flatten)]
+    pub consume: Option<ConsumeFigures>,
     /// The first publish errors and audit findings.
     pub findings: Vec<String>,
     /// Counts for each second.
@@ -87,6 +90,30 @@ pub struct CatchUpFigures {
     pub baseline_latency_ms: LatencyMs,
 }
 
+/// The figures of `bench consume`. The producer's throughput is [`Report::msgs_per_s`].
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct ConsumeFigures {
+    /// Records that one group consumed per second, from its join until its last ack was durable.
+    pub consume_msgs_per_s: f64,
+    /// One entry for each number of groups.
+    pub end_to_end: Vec<EndToEnd>,
+    /// Each group's deliveries, audited like a reader of the log, and summed over the groups.
+    pub delivery_audit: Audit,
+    /// Records that the groups had not acknowledged at the end, according to the cluster.
+    pub lag: u64,
+}
+
+/// Latency at a fixed rate with a number of groups. It counts from the time at which a record was due.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct EndToEnd {
+    /// The number of groups. Each receives every record.
+    pub groups: u32,
+    /// Until the delivery, over all groups.
+    pub latency_ms: LatencyMs,
+    /// Until the publisher's acknowledgement.
+    pub publish_latency_ms: LatencyMs,
+}
+
 impl Report {
     pub(super) fn new(benchmark: &'static str) -> Self {
         Self { schema: "quorate.bench.v1", benchmark, ..Self::default() }
@@ -110,16 +137,26 @@ impl Report {
         self.cpu_us_by_thread = threads.map(|(name, cpu)| (name.clone(), per_record(*cpu))).collect();
     }
 
+    /// Whether the audit of the log is clean, and every group received and acknowledged each record once.
+    #[must_use]
+    pub fn is_clean(&self) -> bool {
+        let consumed = |figures: &ConsumeFigures| figures.delivery_audit.is_clean() && figures.lag == 0;
+        self.audit.is_clean() && self.consume.as_ref().is_none_or(consumed)
+    }
+
     /// The main figures and the audit in one line.
     #[must_use]
     pub fn summary(&self) -> String {
         let LatencyMs { p50, p99, p999, .. } = self.latency_ms;
-        let figures = match (&self.failover, &self.catch_up) {
-            (Some(FailoverFigures { repeats, gap_ms, .. }), _) => {
+        let figures = match (&self.failover, &self.catch_up, &self.consume) {
+            (Some(FailoverFigures { repeats, gap_ms, .. }), ..) => {
                 format!("{repeats} faults, gap p50 {} ms, max {} ms", gap_ms.p50, gap_ms.max)
             }
-            (_, Some(CatchUpFigures { catch_up_mb_s, baseline_latency_ms: baseline })) => {
+            (_, Some(CatchUpFigures { catch_up_mb_s, baseline_latency_ms: baseline }), _) => {
                 format!("{catch_up_mb_s} MB/s read, publish p99 {p99} ms ({} ms without readers)", baseline.p99)
+            }
+            (.., Some(ConsumeFigures { consume_msgs_per_s, .. })) => {
+                format!("{consume_msgs_per_s:.0} msgs/s consumed, {:.0} msgs/s published", self.msgs_per_s)
             }
             _ => format!("{:.0} msgs/s, p50 {p50} ms, p99 {p99} ms, p99.9 {p999} ms", self.msgs_per_s),
         };
@@ -128,7 +165,7 @@ impl Report {
             "{}: {figures}; {acknowledged} acknowledged, {lost} lost, {duplicate} duplicate, {reordered} reordered, \
              {phantom} phantom: {}",
             self.benchmark,
-            if self.audit.is_clean() { "clean" } else { "NOT CLEAN" }
+            if self.is_clean() { "clean" } else { "NOT CLEAN" }
         )
     }
 }
@@ -142,6 +179,7 @@ mod tests {
         let mut report = Report::new("failover");
         report.failover = Some(FailoverFigures::default());
         report.catch_up = Some(CatchUpFigures::default());
+        report.consume = Some(ConsumeFigures { end_to_end: vec![EndToEnd::default()], ..ConsumeFigures::default() });
         let threads = [("server/wal".to_owned(), Duration::from_millis(2))].into();
         let usage = Usage { cpu: Duration::from_millis(5), written: 40_000, threads };
         report.set_rates(100, 200, Duration::from_secs(2), Some(&usage));
@@ -149,7 +187,8 @@ mod tests {
         let fields =
             "/schema /benchmark /settings /machine/flush_us /machine/write_mb_s /machine/grpc_rtt_us /msgs_per_s \
                       /latency_ms/p9999 /audit/unconfirmed /timeline /repeats /gap_ms/all /failed /resent \
-                      /resent_after_release /phases_ms /catch_up_mb_s /baseline_latency_ms/p99";
+                      /resent_after_release /phases_ms /catch_up_mb_s /baseline_latency_ms/p99 \
+                      /consume_msgs_per_s /end_to_end/0/latency_ms/p99 /delivery_audit/lost /lag";
         for field in fields.split_whitespace() {
             assert!(json.pointer(field).is_some(), "{field} is missing in {json}");
         }

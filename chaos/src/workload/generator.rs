@@ -43,6 +43,8 @@ pub struct LoadStats {
 /// One acknowledgement. Times count from the start of the run.
 #[derive(Clone, Copy, Debug)]
 pub struct Ack {
+    /// The record's number in the load.
+    pub index: u64,
     /// When the record was due to be sent.
     pub due: Duration,
     /// When it was acknowledged.
@@ -82,6 +84,12 @@ impl LoadTracker {
         self.stats.lock().expect("no thread panics while it holds the statistics")
     }
 
+    /// When the load started.
+    #[must_use]
+    pub fn started(&self) -> Instant {
+        self.start
+    }
+
     /// Time since the start.
     #[must_use]
     pub fn now(&self) -> Duration {
@@ -106,7 +114,8 @@ impl LoadTracker {
                 stats.latency.record(now.saturating_sub(due));
                 stats.timeline.acknowledged(now, receipt.partition.0, receipt.leader_epoch);
                 if let Some(acks) = &mut stats.acks {
-                    acks.push(Ack { due, at: now, partition: receipt.partition.0, epoch: receipt.leader_epoch.get() });
+                    let (partition, epoch) = (receipt.partition.0, receipt.leader_epoch.get());
+                    acks.push(Ack { index, due, at: now, partition, epoch });
                 }
             }
             Err(error) => {

@@ -2,6 +2,8 @@
 
 #![allow(dead_code)]
 
+pub mod group;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::OnceLock;
@@ -14,6 +16,7 @@ use serde_json::Value;
 
 /// Longest wait for a condition, on a loaded machine.
 const LIMIT: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_millis(50);
 
 /// Polls until `poll` returns a value. Panics after two minutes.
 pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
@@ -23,7 +26,7 @@ pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
             return found;
         }
         assert!(started.elapsed() < LIMIT, "{what}: timed out");
-        std::thread::sleep(Duration::from_millis(50));
+        std::thread::sleep(POLL);
     }
 }
 

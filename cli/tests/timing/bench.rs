@@ -37,6 +37,19 @@ fn publish_and_steady_report_throughput_and_latency() {
 
 #[test]
 #[ignore = "long: another benchmark"]
+fn consume_reports_throughput_and_end_to_end_latency_for_each_number_of_groups() {
+    let _exclusive = crate::exclusive();
+    let report = bench("consume --in-flight 64 --rate 200 --groups 1,5 --seconds 1 --partitions 2");
+    assert!(report["consume_msgs_per_s"].as_f64() > Some(0.0), "{report}");
+    let latency = &report["end_to_end"][1];
+    assert!(latency["groups"] == 5 && latency["latency_ms"]["p99"].as_f64() > Some(0.0), "{report}");
+    // Four more groups received the last 200 records.
+    let published = report["audit"]["acknowledged"].as_u64().expect("a count");
+    assert_eq!(report["delivery_audit"]["read"], published + 4 * 200, "{report}");
+}
+
+#[test]
+#[ignore = "long: another benchmark"]
 fn bench_measures_a_leader_killed_with_the_observer_leader() {
     let _exclusive = crate::exclusive();
     assert!(failover("--fault kill-with-observer-leader")["phases_ms"]["elected"].is_number());

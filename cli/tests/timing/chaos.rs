@@ -43,7 +43,7 @@ fn two_short_plans_pass() {
 }
 
 #[test]
-#[ignore = "long: twenty drills, half of which need root"]
+#[ignore = "long: over twenty drills, half of which need root"]
 fn every_built_in_plan_passes_or_is_a_known_failure() {
     let _exclusive = crate::exclusive();
     let (_, drills) = chaos(Command::new(common::binary()), "", &["run", "all", "--short"]);
@@ -65,4 +65,21 @@ fn every_built_in_plan_passes_or_is_a_known_failure() {
     };
     let unexpected: Vec<&Value> = drills.iter().filter(|drill| !expected(drill)).collect();
     assert!(unexpected.is_empty(), "{unexpected:#?}");
+}
+
+#[test]
+#[ignore = "long: three more drills"]
+fn consumer_drills_pass_on_a_running_cluster_and_delete_their_group() {
+    let _exclusive = crate::exclusive();
+    let cluster = cluster();
+    let plans = ["run", "consumer-killed", "consumer-and-leader-killed", "--short", "--installed"];
+    for args in [&plans[..], &["weekly", "--now"]] {
+        let (done, drills) = chaos(cluster.command(), "[weekly.load]\nconsumers = 3\n", args);
+        done.ok();
+        for drill in drills {
+            assert!(drill["takeover_ms"].is_number() && drill["effect_gap_ms"].is_number(), "{drill}");
+            assert!(drill["group_audit"]["acked"].as_u64() > Some(500) && drill["group_audit"]["lag"] == 0, "{drill}");
+        }
+        assert!(!common::quorate(&cluster, &["group", "list"]).ok().text().contains("chaos-canary"));
+    }
 }

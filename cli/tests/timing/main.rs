@@ -9,6 +9,7 @@ mod backpressure;
 mod bench;
 mod chaos;
 mod failover;
+mod groups;
 mod handoff;
 mod isolation;
 mod load;

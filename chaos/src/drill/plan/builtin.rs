@@ -29,6 +29,8 @@ pub fn builtin() -> impl Iterator<Item = (Plan, &'static str)> {
         "replica-killed",
         "leader-killed",
         "leader-and-observer-killed",
+        "consumer-killed",
+        "consumer-and-leader-killed",
         "everything-killed",
         "leader-paused",
         "full-cut",
@@ -50,7 +52,8 @@ pub fn builtin() -> impl Iterator<Item = (Plan, &'static str)> {
     files.into_iter().map(|text| (Plan::parse(text).expect("built-in plans are valid"), text))
 }
 
-/// The weekly job's plan: kill one random data node and, in one run of three, a random observer with it.
+/// The weekly job's plan: kill one random data node and, in one run of three, a random observer with it. If the
+/// load has consumers, one of them is killed too.
 ///
 /// The seed decides whether an observer is killed. `down_for` is the time before the victims are started again.
 ///
@@ -67,7 +70,14 @@ pub fn weekly(
     if StdRng::seed_from_u64(!seed).random_bool(OBSERVER_CHANCE) {
         targets.push(Target::RandomObserver);
     }
+    let mut description =
+        "A random data node, and sometimes an observer, is killed with SIGKILL under load.".to_owned();
+    if load.consumers > 0 {
+        targets.push(Target::Consumer);
+        description += " So is a consumer.";
+    }
     let objectives = Objectives {
+        max_effect_gap: objectives.max_effect_gap.or((load.consumers > 0).then_some(Duration::from_secs(5))),
         max_gap: objectives.max_gap.or(Some(Duration::from_secs(2))),
         max_failed_records: objectives.max_failed_records.or(Some(0)),
         max_redundancy: objectives.max_redundancy.or(Some(Duration::from_secs(120))),
@@ -75,7 +85,7 @@ pub fn weekly(
     };
     let plan = Plan {
         name: WEEKLY.to_owned(),
-        description: "A random data node, and sometimes an observer, is killed with SIGKILL under load.".to_owned(),
+        description,
         seed: Some(seed),
         cluster,
         allow_majority: false,

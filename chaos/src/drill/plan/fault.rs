@@ -122,6 +122,8 @@ pub enum Target {
     RandomObserver,
     /// Every observer.
     AllObservers,
+    /// A member of the drill's own group. If the fault also kills a leader, it owns one of that node's partitions.
+    Consumer,
     /// The data node or observer with this name.
     #[serde(untagged)]
     Named(String),
@@ -170,6 +172,12 @@ impl Fault {
         }
     }
 
+    /// Whether a consumer is among the victims.
+    #[must_use]
+    pub fn kills_consumer(&self) -> bool {
+        self.targets.contains(&Target::Consumer)
+    }
+
     pub(super) fn shorten(&mut self) {
         self.duration = self.short_duration.take().unwrap_or(self.duration.min(SHORT_DURATION));
         self.repeat = self.repeat.map(|repeat| repeat.min(SHORT_REPEAT));
@@ -192,6 +200,9 @@ impl Fault {
         } else {
             check(!self.targets.is_empty(), "targets", "name at least one, for example [\"leader\"]")?;
         }
+        let consumers = self.targets.iter().filter(|target| **target == Target::Consumer).count();
+        let allowed = usize::from(kind == FaultKind::Kill);
+        check(consumers <= allowed, "targets", "only a `kill` can have the target `consumer`, and only once")?;
         for (key, duration) in [
             ("duration", Some(self.duration)),
             ("short_duration", self.short_duration),

@@ -18,6 +18,8 @@ use crate::Error;
 
 /// The ledger keeps every record of a drill in memory, at about 80 bytes each.
 const MAX_RECORDS: f64 = 20_000_000.0;
+/// A drill with consumers also keeps their events, at about 400 bytes for each record.
+const MAX_CONSUMED_RECORDS: f64 = 2_000_000.0;
 /// Upper bound of every duration in a plan.
 const MAX_DURATION: Duration = Duration::from_secs(6 * 3_600);
 /// With `--short`, the warm-up and the cool-down last at most this long.
@@ -76,6 +78,8 @@ pub struct Load {
     pub size: usize,
     /// Partitions of the canary topic, on a private cluster. By default every data node leads one.
     pub partitions: Option<u32>,
+    /// Member processes of a consumer group that reads the canary topic; 0 = no group.
+    pub consumers: u32,
     /// Load before the first fault.
     #[serde(with = "humantime_serde")]
     pub warmup: Duration,
@@ -87,7 +91,7 @@ pub struct Load {
 impl Default for Load {
     fn default() -> Self {
         let margin = Duration::from_secs(5);
-        Self { rate: 200, size: 200, partitions: None, warmup: margin, cooldown: margin }
+        Self { rate: 200, size: 200, partitions: None, consumers: 0, warmup: margin, cooldown: margin }
     }
 }
 
@@ -118,6 +122,15 @@ pub struct Objectives {
     /// p99 acknowledgement latency in the last third of a fault.
     #[serde(with = "humantime_serde")]
     pub max_settled_p99: Option<Duration>,
+    /// Time from a consumer's SIGKILL until other members receive records of all its partitions.
+    #[serde(with = "humantime_serde")]
+    pub max_takeover: Option<Duration>,
+    /// Longest time between two deliveries of a partition that kept its consumer and its leader.
+    #[serde(with = "humantime_serde")]
+    pub max_unmoved_pause: Option<Duration>,
+    /// Longest time from the commit of a record until a consumer's ack of it is durable.
+    #[serde(with = "humantime_serde")]
+    pub max_effect_gap: Option<Duration>,
 }
 
 /// Conditions that end a drill early.
@@ -174,6 +187,16 @@ impl Plan {
         self
     }
 
+    /// The same plan for an installed cluster.
+    ///
+    /// # Errors
+    /// The plan needs a private cluster. The message names the plan and the key.
+    pub fn installed(self) -> Result<Self, Error> {
+        let plan = Self { cluster: ClusterKind::Installed, ..self };
+        plan.validate().map_err(|error| Error::new(format!("{}: {error}", plan.name)))?;
+        Ok(plan)
+    }
+
     /// The time that the plan spends on load and faults. Recovery and checks come on top.
     #[must_use]
     pub fn nominal_duration(&self) -> Duration {
@@ -216,7 +239,20 @@ impl Plan {
             fault.validate(&format!("faults[{number}]"), self.cluster)?;
         }
         let records = (self.nominal_duration() + self.abort.recovery).as_secs_f64() * f64::from(load.rate);
-        require(records <= MAX_RECORDS, "load.rate", "the drill could exceed 20 million records; lower the rate")
+        require(records <= MAX_RECORDS, "load.rate", "the drill could exceed 20 million records; lower the rate")?;
+        self.validate_consumers(records)
+    }
+
+    fn validate_consumers(&self, records: f64) -> Result<(), Error> {
+        let (consumers, objectives) = (self.load.consumers, &self.objectives);
+        let kills = self.faults.iter().any(Fault::kills_consumer);
+        require(consumers <= 32, "load.consumers", "must be at most 32")?;
+        require(consumers >= 2 || !kills, "load.consumers", "must be at least 2 if a fault kills a consumer")?;
+        require(kills || objectives.max_takeover.is_none(), "objectives.max_takeover", "no fault kills a consumer")?;
+        let limits_deliveries = objectives.max_effect_gap.or(objectives.max_unmoved_pause).is_some();
+        require(consumers > 0 || !limits_deliveries, "load.consumers", "an objective needs consumers")?;
+        let fits = consumers == 0 || records <= MAX_CONSUMED_RECORDS;
+        require(fits, "load.rate", "a drill with consumers could exceed 2 million records; lower the rate")
     }
 }
 

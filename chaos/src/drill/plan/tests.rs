@@ -27,6 +27,10 @@ fn an_invalid_plan_is_refused_with_the_name_of_the_key() {
         (format!("{loss}percent = 130\n"), "faults[0].percent"),
         (format!("cluster = \"installed\"\n{loss}percent = 30\n"), "faults[0].kind"),
         ("[[faults]]\nkind = \"pause\"\ntargets = [\"leader\"]\n".to_owned(), "faults[0].duration"),
+        (KILL.replace("leader", "consumer"), "load.consumers"),
+        (format!("[load]\nconsumers = 3\n{}percent = 3\n", loss.replace("leader", "consumer")), "faults[0].targets"),
+        (format!("[objectives]\nmax_effect_gap = \"5s\"\n{KILL}"), "load.consumers"),
+        (format!("[load]\nconsumers = 3\n[objectives]\nmax_takeover = \"1s\"\n{KILL}"), "objectives.max_takeover"),
         ("faults = []".to_owned(), "faults"),
         (String::new(), "faults"),
     ] {
@@ -45,4 +49,19 @@ fn the_weekly_plan_always_kills_a_data_node_and_sometimes_an_observer() {
     assert!((0..300).all(|seed| targets(seed)[0] == Target::RandomNode && targets(seed) == targets(seed)));
     let with_observer = (0..300).filter(|seed| targets(*seed).contains(&Target::RandomObserver)).count();
     assert!((70..130).contains(&with_observer), "{with_observer}");
+}
+
+#[test]
+fn the_weekly_plan_kills_a_consumer_if_its_load_has_any() {
+    let settings = (Load { consumers: 3, ..Load::default() }, Objectives::default(), Abort::default());
+    let plan = weekly(1, ClusterKind::Installed, Duration::ZERO, settings).unwrap();
+    assert!(plan.faults[0].kills_consumer());
+    assert_eq!(plan.objectives.max_effect_gap, Some(Duration::from_secs(5)));
+}
+
+#[test]
+fn only_a_plan_without_private_faults_can_run_on_an_installed_cluster() {
+    let installed = |name: &str| builtin().find(|(plan, _)| plan.name == name).unwrap().0.installed();
+    assert_eq!(installed("consumer-and-leader-killed").unwrap().cluster, ClusterKind::Installed);
+    assert!(installed("disk-full").unwrap_err().to_string().starts_with("disk-full: `faults[0].kind`"));
 }

@@ -6,6 +6,7 @@ use maud::{html, Markup, PreEscaped, DOCTYPE};
 use super::chart::{self, TrendPoint};
 use super::{format_ms, format_optional_ms, Failover, Report, Verdict};
 use crate::drill::plan::{ClusterKind, WEEKLY};
+use crate::group::GroupAudit;
 
 /// Rows of a report's failover table. The JSON file has all of them.
 const MAX_FAILOVER_ROWS: usize = 12;
@@ -83,6 +84,14 @@ fn summary(report: &Report) -> Markup {
             div { b { (measured.zero_ack_seconds) } small { "zero-ack seconds" } }
             div { b { (format_optional_ms(measured.redundancy_ms)) } small { "to full redundancy" } }
         }
+        @if let Some(group) = &report.group_audit {
+            div.tiles {
+                div { b.bad[group.unprocessed > 0] { (group.unprocessed) } small { "not processed by a consumer" } }
+                div { b { (format_optional_ms(measured.takeover_ms)) } small { "consumer takeover" } }
+                div { b { (format_optional_ms(measured.unmoved_pause_ms)) } small { "pause of unmoved partitions" } }
+                div { b { (format_optional_ms(measured.effect_gap_ms)) } small { "effect gap (commit to ack)" } }
+            }
+        }
         h2 { "Timeline" }
         (chart::timeline(report))
         p { small {
@@ -134,6 +143,7 @@ fn results(report: &Report) -> Markup {
             }
         }
         @if audit.unconfirmed > 0 { p.bad { (audit.unconfirmed) " acknowledged records were not read back." } }
+        @if let Some(audit) = &report.group_audit { (group_audit(audit)) }
         @if !report.checks.is_empty() {
             h2 { "Checks after recovery" }
             table {
@@ -144,6 +154,34 @@ fn results(report: &Report) -> Markup {
         }
         @if !report.failovers.is_empty() { (failovers(&report.failovers)) }
         @if !report.findings.is_empty() { h2 { "First errors" } pre { (report.findings.join("\n")) } }
+    }
+}
+
+fn group_audit(audit: &GroupAudit) -> Markup {
+    let counts = [
+        ("Delivered", audit.delivered),
+        ("Redelivered", audit.redelivered),
+        ("Acked", audit.acked),
+        ("Fenced", audit.fenced),
+    ];
+    let errors = [
+        ("Unprocessed", audit.unprocessed),
+        ("After ack", audit.delivered_after_ack),
+        ("Reordered", audit.reordered),
+        ("Stale acks", audit.stale_acks),
+        ("Shared grants", audit.shared_grants),
+        ("Errors", audit.errors),
+    ];
+    html! {
+        h2 { "Audit of the consumer group" }
+        table {
+            tr { @for (name, _) in counts.iter().chain(&errors) { th.number { (name) } } th.number { "Lag" } }
+            tr {
+                @for (_, count) in &counts { td.number { (count) } }
+                @for (_, count) in &errors { td.number.bad[*count > 0] { (count) } }
+                td.number.bad[audit.lag > Some(0)] { @if let Some(lag) = audit.lag { (lag) } @else { "-" } }
+            }
+        }
     }
 }
 

@@ -13,6 +13,7 @@ pub use verdict::{Judgement, Objective, Verdict};
 
 use super::plan::Plan;
 use crate::audit::Audit;
+use crate::group::GroupAudit;
 
 /// The value of [`Report::schema`].
 pub const SCHEMA: &str = "quorate.drill.v1";
@@ -51,6 +52,8 @@ pub struct Report {
     pub faults: Vec<FaultRecord>,
     /// The audit of the canary records.
     pub audit: Audit,
+    /// The audit of the consumer group; absent if the drill had none.
+    pub group_audit: Option<GroupAudit>,
     /// What the canary client measured.
     #[serde(flatten)]
     pub measured: Measurements,
@@ -127,6 +130,13 @@ pub struct Measurements {
     pub p50_ms: Option<f64>,
     /// p99 acknowledgement latency of the whole run.
     pub p99_ms: Option<f64>,
+    /// From a consumer's SIGKILL until other members had received records of all its partitions.
+    pub takeover_ms: Option<f64>,
+    /// Longest time between two deliveries of a partition that kept its consumer and its leader, from the start of a
+    /// fault until full redundancy.
+    pub unmoved_pause_ms: Option<f64>,
+    /// Longest time from the commit of a record until a consumer's ack of it was durable.
+    pub effect_gap_ms: Option<f64>,
 }
 
 /// A check that a passing drill must satisfy.
@@ -198,6 +208,7 @@ impl Report {
             aborted: None,
             faults: Vec::new(),
             audit: Audit::default(),
+            group_audit: None,
             measured: Measurements::default(),
             checks: Vec::new(),
             failovers: Vec::new(),

@@ -128,8 +128,12 @@ impl Report {
             counts.push((audit.sent.abs_diff(settled), "records have no outcome"));
         }
         let records = counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"));
+        let group = self.group_audit.iter().flat_map(|audit| audit.violations(self.aborted.is_none()));
         let checks = self.checks.iter().filter(|check| !check.passed);
-        records.chain(checks.map(|check| format!("check failed: {}: {}", check.name, check.detail))).collect()
+        records
+            .chain(group)
+            .chain(checks.map(|check| format!("check failed: {}: {}", check.name, check.detail)))
+            .collect()
     }
 
     fn objectives(&self) -> Vec<Objective> {
@@ -152,6 +156,14 @@ impl Report {
             time("max_leader_move", "Time until the leader moved", declared.max_leader_move, measured.leader_move_ms),
             count("max_leader_changes", "Leader changes", declared.max_leader_changes, measured.leader_changes),
             time("max_settled_p99", "p99 latency late in the fault", declared.max_settled_p99, measured.settled_p99_ms),
+            time("max_takeover", "Takeover by another consumer", declared.max_takeover, measured.takeover_ms),
+            time(
+                "max_unmoved_pause",
+                "Pause of unmoved partitions",
+                declared.max_unmoved_pause,
+                measured.unmoved_pause_ms,
+            ),
+            time("max_effect_gap", "Effect gap (commit to ack)", declared.max_effect_gap, measured.effect_gap_ms),
         ]
         .into_iter()
         .flatten()
@@ -162,6 +174,7 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::group::GroupAudit;
 
     fn verdict_after(change: impl FnOnce(&mut Report)) -> Verdict {
         let mut report = Report::example();
@@ -172,7 +185,7 @@ mod tests {
     #[test]
     fn any_broken_guarantee_or_missed_objective_fails() {
         assert_eq!(verdict_after(|_| {}), Verdict::Pass);
-        let changes: [fn(&mut Report); 10] = [
+        let changes: [fn(&mut Report); 13] = [
             |report| report.audit.lost = 1,
             |report| report.audit.duplicate = 1,
             |report| report.audit.reordered = 1,
@@ -183,6 +196,9 @@ mod tests {
             |report| report.checks[0].passed = false,
             |report| report.measured.gap_ms = Some(2_000.01),
             |report| report.measured.redundancy_ms = None,
+            |report| report.group_audit = Some(GroupAudit { stale_acks: 1, lag: Some(0), ..GroupAudit::default() }),
+            |report| report.group_audit = Some(GroupAudit { lag: Some(1), ..GroupAudit::default() }),
+            |report| report.plan.objectives.max_effect_gap = Some(Duration::from_secs(5)),
         ];
         for (number, change) in changes.into_iter().enumerate() {
             assert_eq!(verdict_after(change), Verdict::Fail, "change {number}");

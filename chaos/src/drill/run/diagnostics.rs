@@ -114,7 +114,7 @@ mod tests {
 
     /// One partition with a gap from 1 s to 5.5 s.
     fn with_log<T>(judge: impl FnOnce(&AckLog<'_>) -> T) -> T {
-        let acks = [1_000, 5_500].map(|at| Ack { due: MS(at), at: MS(at), partition: 0, epoch: 2 });
+        let acks = [1_000, 5_500].map(|at| Ack { index: 0, due: MS(at), at: MS(at), partition: 0, epoch: 2 });
         judge(&AckLog { acks: &acks, partitions: 1, stopped: MS(5_600) })
     }
 

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use quorate_proto::v1::NodeDescription;
 
+use super::consumers::Victim;
 use super::monitor::{Change, Monitor};
 use crate::drill::plan::{FaultKind, Requirement};
 
@@ -20,6 +21,7 @@ impl Evidence {
     pub(super) fn collect(
         kind: FaultKind,
         victims: &[NodeDescription],
+        consumer: Option<&Victim>,
         direct: Option<&str>,
         monitor: &Monitor,
         since: Instant,
@@ -59,6 +61,10 @@ impl Evidence {
                     _ => None,
                 });
             }
+        }
+        if let Some(consumer) = consumer {
+            evidence.complete &= consumer.was_killed();
+            evidence.lines.push(consumer.evidence());
         }
         evidence
     }

@@ -106,7 +106,9 @@ pub(super) fn preview(plan: &Plan, seed: u64, topology: &Topology, config: &Conf
         let victims = topology.select(number, fault, None, &mut random)?;
         for group in simultaneous(fault, &victims) {
             check_minority(plan, number, topology, group)?;
-            preview.steps.push(describe(fault, &group.iter().map(|node| node.name.clone()).collect::<Vec<_>>()));
+            let consumer = fault.kills_consumer().then(|| "one of the drill's consumers".to_owned());
+            let names: Vec<String> = group.iter().map(|node| node.name.clone()).chain(consumer).collect();
+            preview.steps.push(describe(fault, &names));
         }
         if plan.cluster == ClusterKind::Private {
             continue;

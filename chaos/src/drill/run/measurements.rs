@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
+use super::consumers::Victim;
 use crate::drill::report::{FaultRecord, Measurements, Second};
 use crate::measure::{self, ms, Latency};
 use crate::workload::Ack;
@@ -15,6 +16,8 @@ pub(super) struct Episode {
     pub(super) recovered: Option<Duration>,
     /// The Raft term of each canary partition that a victim led when the fault was injected.
     pub(super) victim_terms: BTreeMap<u32, u64>,
+    /// The consumer that the fault killed.
+    pub(super) consumer: Option<Victim>,
 }
 
 /// The acknowledgements of a finished load.
@@ -70,6 +73,7 @@ impl AckLog<'_> {
             settled_p99_ms: worst(settled),
             p50_ms: overall.map(|latency| latency.p50),
             p99_ms: overall.map(|latency| latency.p99),
+            ..Measurements::default()
         }
     }
 
@@ -101,7 +105,7 @@ impl AckLog<'_> {
 }
 
 /// The highest value; `None` if there is none, or if any is missing.
-fn worst(values: impl Iterator<Item = Option<f64>>) -> Option<f64> {
+pub(super) fn worst(values: impl Iterator<Item = Option<f64>>) -> Option<f64> {
     values.collect::<Option<Vec<f64>>>()?.into_iter().reduce(f64::max)
 }
 
@@ -113,13 +117,14 @@ mod tests {
         let at = Duration::from_millis;
         let acks: Vec<Ack> = acks
             .iter()
-            .map(|&(partition, time, epoch)| Ack { due: at(time - 5), at: at(time), partition, epoch })
+            .map(|&(partition, time, epoch)| Ack { index: 0, due: at(time - 5), at: at(time), partition, epoch })
             .collect();
         let episode = Episode {
             record: FaultRecord::default(),
             active: at(1_000)..at(1_200),
             recovered: Some(at(2_000)),
             victim_terms: BTreeMap::from([(1, 4)]),
+            consumer: None,
         };
         AckLog { acks: &acks, partitions: 2, stopped: at(2_000) }.measure(&[episode], &[])
     }

@@ -7,6 +7,7 @@
 mod canary;
 mod checks;
 mod cluster_lock;
+mod consumers;
 mod diagnostics;
 mod evidence;
 mod guards;
@@ -25,6 +26,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Client;
 
 use cluster_lock::{Attempt, ClusterLock};
+use consumers::Consumers;
 use guards::check_machine;
 pub use guards::reserved_time;
 use injector::Injector;
@@ -58,12 +60,22 @@ pub struct Runner<'a> {
     pub observers: &'a [String],
     /// The library directory, which holds the undo journal. It must exist, except for a dry run.
     pub library: &'a Path,
-    /// The `quorate` binary, for private clusters.
+    /// The `quorate` binary, for private clusters and for consumers.
     pub binary: &'a Path,
     /// Set from outside to end the drill early. The drill undoes its fault first.
     pub interrupt: &'a AtomicBool,
     /// Receives a line for each step.
     pub progress: &'a (dyn Fn(&str) + Sync),
+}
+
+/// The cluster and the canary topic, prepared for one drill.
+struct Stage<'a> {
+    client: &'a Client,
+    observers: &'a [String],
+    topic: &'a str,
+    partitions: u32,
+    consumers: Option<&'a Consumers>,
+    lock: Option<&'a ClusterLock>,
 }
 
 /// Why a drill injected no fault.
@@ -253,34 +265,64 @@ impl Runner<'_> {
         Ok(cluster)
     }
 
-    /// Runs the load and the scenario, and fills in the report. Fails only before the first fault.
+    /// Prepares the canary topic and its consumers, and runs the drill. Fails only before the first fault.
     async fn drill(
         &self,
         client: &Client,
         observers: &[String],
-        mut injector: Injector<'_>,
+        injector: Injector<'_>,
         lock: Option<&ClusterLock>,
         report: &mut Report,
     ) -> Result<(), Error> {
-        let (plan, seed) = (report.plan.clone(), report.seed);
         report.cluster_id = client.cluster_id().to_string();
         let data_nodes = Topology::fetch(client).await?.data_nodes().count();
-        let partitions = plan.load.partitions.unwrap_or(u32::try_from(data_nodes).unwrap_or(u32::MAX));
+        let partitions = report.plan.load.partitions.unwrap_or(u32::try_from(data_nodes).unwrap_or(u32::MAX));
         let topic = canary::prepare(self, client, partitions).await?;
+        let consumers = match report.plan.load.consumers {
+            0 => None,
+            count => Some(Consumers::start(self, client, observers, &topic, count).await?),
+        };
+        let stage = Stage { client, observers, topic: &topic, partitions, consumers: consumers.as_ref(), lock };
+        let result = self.load_and_check(stage, injector, report).await;
+        if let Some(consumers) = consumers {
+            report.checks.push(consumers.delete().await);
+        }
+        result
+    }
+
+    /// Runs the load and the scenario, and checks the result. Fails only before the first fault.
+    async fn load_and_check(
+        &self,
+        stage: Stage<'_>,
+        mut injector: Injector<'_>,
+        report: &mut Report,
+    ) -> Result<(), Error> {
+        let Stage { client, observers, topic, partitions, consumers, lock } = stage;
+        let (plan, seed) = (report.plan.clone(), report.seed);
         let baseline = guards::wait_until_healthy(client).await?;
-        let (from, known_failover) = (end_offsets(client, &topic).await?, checks::newest_failover(client).await?);
+        let (from, known_failover) = (end_offsets(client, topic).await?, checks::newest_failover(client).await?);
         // The run ID is not derived from the seed: a repeated seed must not repeat idempotency keys.
-        let spec = LoadSpec::one_producer(&topic, rand::random(), plan.load.size);
+        let spec = LoadSpec::one_producer(topic, rand::random(), plan.load.size);
         let spec = LoadSpec { keys: DEFAULT_KEYS.next_multiple_of(partitions), ..spec };
         let load = OpenLoop::start(client, spec, plan.load.rate.into(), None).await?;
         load.tracker.stats().acks = Some(Vec::new());
         (self.progress)(&format!("canary load: {} records/s to {topic}", plan.load.rate));
 
         let (monitor, mut outcome) =
-            (Monitor::start(client, &topic, &baseline, load.tracker.clone()), Outcome::default());
+            (Monitor::start(client, topic, &baseline, load.tracker.clone()), Outcome::default());
         let run = load.tracker.clone();
-        let scenario =
-            Scenario { runner: self, plan: &plan, seed, client, topic: &topic, partitions, load: run, monitor, lock };
+        let scenario = Scenario {
+            runner: self,
+            plan: &plan,
+            seed,
+            client,
+            topic,
+            partitions,
+            load: run,
+            consumers,
+            monitor,
+            lock,
+        };
         report.aborted = scenario.run(&mut injector, &mut outcome).await.err().map(|error| error.to_string());
         let why_samples = scenario.monitor.why_samples();
         drop(scenario);
@@ -290,6 +332,7 @@ impl Runner<'_> {
         report.checks.extend(outcome.undo_error.map(undone));
 
         let stopped = load.tracker.now();
+        let origin = crate::group::now() - stopped;
         let stats = match load.stop().await {
             Ok(stats) => stats,
             Err(error) => {
@@ -300,13 +343,17 @@ impl Runner<'_> {
         let log = AckLog { acks: stats.acks.as_deref().unwrap_or_default(), partitions, stopped };
         report.timeline = log.timeline(stats.timeline.seconds());
         report.measured = log.measure(&outcome.episodes, &report.timeline);
-        report.findings = stats.failures;
+        report.findings.clone_from(&stats.failures);
+        if let Some(consumers) = consumers {
+            (self.progress)("auditing the consumer group");
+            consumers.audit(&stats, origin, &outcome.episodes, report).await;
+        }
 
         (self.progress)("reading the canary back and comparing replicas");
         let mut ledger = stats.ledger;
         let read = async {
             self.check_interrupt()?;
-            checks::read_canary(&connect(observers).await?, &topic, &from, &mut ledger).await
+            checks::read_canary(&connect(observers).await?, topic, &from, &mut ledger).await
         };
         let read = read.await.inspect_err(|error| report.findings.push(format!("read-back: {error}")));
         let (audit, findings) = ledger.close(read.unwrap_or(false));
@@ -314,9 +361,9 @@ impl Runner<'_> {
         report.findings.extend(findings);
         if report.aborted.is_none() {
             report.checks.push(diagnostics::compare_why(&log, &why_samples, plan.allow_majority));
-            report.checks.push(diagnostics::compare_slo(client, &topic, known_failover, &log).await);
+            report.checks.push(diagnostics::compare_slo(client, topic, known_failover, &log).await);
         }
-        match checks::failovers(client, &baseline, &topic, known_failover).await {
+        match checks::failovers(client, &baseline, topic, known_failover).await {
             Ok(failovers) => report.failovers = failovers,
             Err(error) => report.findings.push(format!("failovers: {error}")),
         }

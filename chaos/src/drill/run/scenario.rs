@@ -14,6 +14,7 @@ use rand::rngs::StdRng;
 use rand::SeedableRng;
 
 use super::cluster_lock::ClusterLock;
+use super::consumers::{Consumers, Victim};
 use super::evidence::Evidence;
 use super::injector::Injector;
 use super::measurements::Episode;
@@ -43,6 +44,7 @@ pub(super) struct Scenario<'a> {
     pub(super) topic: &'a str,
     pub(super) partitions: u32,
     pub(super) load: LoadTracker,
+    pub(super) consumers: Option<&'a Consumers>,
     pub(super) monitor: Monitor,
     pub(super) lock: Option<&'a ClusterLock>,
 }
@@ -85,21 +87,32 @@ impl Scenario<'_> {
         injector: &mut Injector<'_>,
         outcome: &mut Outcome,
     ) -> Result<(), Error> {
-        let names: Vec<String> = victims.iter().map(|node| node.name.clone()).collect();
-        (self.runner.progress)(&guards::describe(fault, &names));
+        let mut names: Vec<String> = victims.iter().map(|node| node.name.clone()).collect();
         let led = before.partitions_of(self.topic).filter(|partition| names.contains(&partition.leader));
         let victim_terms = led.map(|partition| (partition.partition, partition.term)).collect();
+        // A separate random stream, so that the nodes of later faults are those of the dry run.
+        let mut random = StdRng::seed_from_u64(self.seed.wrapping_add(1 + outcome.episodes.len() as u64));
+        let mut consumer = match self.consumers.filter(|_| fault.kills_consumer()) {
+            Some(consumers) => Some(consumers.select(&victim_terms, &mut random).await?),
+            None => None,
+        };
+        names.extend(consumer.iter().map(|victim| victim.member.to_string()));
+        (self.runner.progress)(&guards::describe(fault, &names));
         let (since, injected) = (Instant::now(), self.load.now());
-        let held = self.hold(fault, victims, injector).await;
+        let held = self.hold(fault, victims, consumer.as_mut(), injector).await;
         let ended = self.load.now();
         outcome.undo_error = injector.undo().await.err();
         let (direct, mut result) = match held {
             Ok(direct) => (direct, Ok(())),
             Err(error) => (None, Err(error)),
         };
-        let evidence = || Evidence::collect(fault.kind, victims, direct.as_deref(), &self.monitor, since);
+        let evidence =
+            || Evidence::collect(fault.kind, victims, consumer.as_ref(), direct.as_deref(), &self.monitor, since);
         if outcome.undo_error.is_some() {
             result = result.and(Err(Error::new("the fault could not be undone")));
+        }
+        if let Some(consumers) = self.consumers.filter(|_| consumer.is_some()) {
+            result = result.and_then(|()| consumers.replace());
         }
         let mut recovered = None;
         if result.is_ok() {
@@ -118,7 +131,7 @@ impl Scenario<'_> {
             took_effect: complete,
             evidence: lines,
         };
-        outcome.episodes.push(Episode { record, active: injected..ended, recovered, victim_terms });
+        outcome.episodes.push(Episode { record, active: injected..ended, recovered, victim_terms, consumer });
         result
     }
 
@@ -127,6 +140,7 @@ impl Scenario<'_> {
         &self,
         fault: &Fault,
         victims: &[NodeDescription],
+        mut consumer: Option<&mut Victim>,
         injector: &mut Injector<'_>,
     ) -> Result<Option<String>, Error> {
         if fault.kind == FaultKind::Handoff {
@@ -139,6 +153,9 @@ impl Scenario<'_> {
                 self.wait(fault.interval.unwrap_or_default(), victims).await?;
             }
             direct = injector.inject(fault, victims, self.seed).await?;
+            if let Some((consumers, victim)) = self.consumers.zip(consumer.take()) {
+                consumers.kill(victim);
+            }
             self.wait(fault.duration, victims).await?;
             packets += injector.affected_packets()?;
         }
@@ -185,8 +202,9 @@ impl Scenario<'_> {
         Ok(found.into_iter().next())
     }
 
-    /// Waits for evidence of the fault and then for full redundancy: the cluster is healthy, and every replica holds
-    /// what its leader held at that moment. Returns the time in the run, or `None` if no evidence appeared.
+    /// Waits for evidence of the fault and then for full redundancy: the cluster is healthy, the drill's group is
+    /// stable, and every replica holds what its leader held at that moment. Returns the time in the run, or `None` if
+    /// no evidence appeared.
     async fn recover(
         &self,
         victims: &[NodeDescription],
@@ -199,6 +217,9 @@ impl Scenario<'_> {
             let affected = evidence().complete;
             let topology = Topology::fetch(self.client).await;
             let mut problems = topology.as_ref().map_or_else(|error| vec![error.to_string()], Topology::problems);
+            if let Some(consumers) = self.consumers {
+                problems.extend(consumers.problem().await);
+            }
             match topology {
                 Ok(topology) if problems.is_empty() && affected => {
                     for partition in &topology.partitions {

@@ -92,7 +92,7 @@ impl Topology {
         problems
     }
 
-    /// Selects the victims of `faults[number]`. Without a `canary` topic, every data node counts as a leader.
+    /// Selects the nodes that `faults[number]` affects. Without a `canary` topic, every data node counts as a leader.
     pub(super) fn select(
         &self,
         number: usize,
@@ -107,18 +107,20 @@ impl Topology {
         let leads =
             |id| canary.is_none_or(|topic| self.partitions_of(topic).any(|partition| partition.leader_node == id));
         let mut victims: Vec<NodeDescription> = Vec::new();
-        for target in &fault.targets {
+        for target in fault.targets.iter().filter(|target| **target != Target::Consumer) {
             let matches = |node: &&NodeDescription| match target {
                 Target::Leader => !is_observer(node) && leads(node.id),
                 Target::RandomNode | Target::AllNodes => !is_observer(node),
                 Target::ObserverLeader => is_observer(node) && node.state == "leader",
                 Target::RandomObserver | Target::AllObservers => is_observer(node),
                 Target::Named(name) => node.name == *name,
+                Target::Consumer => false,
             };
             let candidates: Vec<_> = self.nodes.iter().filter(matches).filter(|node| !victims.contains(node)).collect();
             let Some(&one) = candidates.choose(random) else {
                 let target = serde_json::to_string(target).unwrap_or_default();
-                let selectors = "leader, random-node, all-nodes, observer-leader, random-observer, all-observers";
+                let selectors =
+                    "leader, random-node, all-nodes, observer-leader, random-observer, all-observers, consumer";
                 return Err(invalid(format!("{target} selects no further node; use a node's name or {selectors}")));
             };
             if is_observer(one) && !fault.kind.applies_to_observers() {

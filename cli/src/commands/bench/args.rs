@@ -97,6 +97,34 @@ Example:
         #[arg(long, default_value = "4", value_parser = parse_seconds)]
         seconds: Duration,
     },
+    /// Measure a consumer group's throughput, and end-to-end latency
+    #[command(after_help = "\
+First, one producer publishes as fast as it can, and one group consumes and
+acknowledges that backlog. Then records are published at a fixed rate, once for
+each number of groups, and latency runs from the send to the delivery.
+
+Example:
+  quorate bench consume --rate 5000 --groups 1,5 --size 200")]
+    Consume {
+        /// Records in flight while throughput is measured
+        #[arg(long, default_value_t = 4_096, value_parser = value_parser!(u32).range(1..=65_536))]
+        in_flight: u32,
+        /// Records per second while latency is measured
+        #[arg(long, default_value_t = 5_000.0, value_parser = parse_positive)]
+        rate: f64,
+        /// Comma-separated numbers of groups with which latency is measured
+        #[arg(long, default_value = "1,5", value_delimiter = ',', value_parser = value_parser!(u32).range(1..=32))]
+        groups: Vec<u32>,
+        /// Payload size in bytes
+        #[arg(long, default_value = "200", value_parser = parse_payload_size)]
+        size: usize,
+        /// How long each measurement publishes
+        #[arg(long, default_value = "10", value_parser = parse_seconds)]
+        seconds: Duration,
+        /// Partitions of the topic
+        #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=64))]
+        partitions: u32,
+    },
 }
 
 /// The options that `publish` and `steady` share.

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use quorate_chaos::bench::{
-    catch_up, failover, publish, steady, CatchUpSettings, FailoverSettings, ProgressFn, PublishSettings, Report,
-    SteadySettings, Target,
+    catch_up, consume, failover, publish, steady, CatchUpSettings, ConsumeFigures, ConsumeSettings, EndToEnd,
+    FailoverSettings, ProgressFn, PublishSettings, Report, SteadySettings, Target,
 };
 use quorate_chaos::cluster::{LaunchOptions, DEV_WAL_SIZE};
 use quorate_client::{Client, RetentionChange};
@@ -62,7 +62,7 @@ pub async fn run(args: BenchArgs, global: &GlobalArgs, output: &Output) -> Resul
     if report.audit.sent > 0 && report.audit.acknowledged == 0 {
         return Err(CliError::error("no record was acknowledged: nothing was measured"));
     }
-    if !report.audit.is_clean() {
+    if !report.is_clean() {
         // The topic stays for investigation.
         return Ok(Exit::VerificationFailed.into());
     }
@@ -121,6 +121,11 @@ async fn measure(
             let settings = CatchUpSettings { backlog: backlog as u64, rate, readers, size, baseline: seconds };
             catch_up(target, &settings, progress).await
         }
+        BenchCommand::Consume { in_flight, rate, groups, size, seconds, partitions } => {
+            let settings =
+                ConsumeSettings { in_flight: in_flight as usize, rate, groups, size, duration: seconds, partitions };
+            consume(target, &settings, progress).await
+        }
     }
 }
 
@@ -148,6 +153,7 @@ fn print_report(report: &Report, output: &Output) {
         return output.json(report);
     }
     output.line(&report.summary());
+    report.consume.iter().for_each(|figures| print_consume_figures(figures, output));
     let machine = &report.machine;
     output.line(&format!(
         "this machine: append+fdatasync {} µs, sequential write {} MB/s, loopback gRPC {} µs, {}",
@@ -173,4 +179,21 @@ fn print_report(report: &Report, output: &Output) {
     for (phase, median) in &figures.phases_ms {
         output.line(&format!("    {:<24}{median:>10.2} ms (median)", phase.replace('_', " ")));
     }
+}
+
+fn print_consume_figures(figures: &ConsumeFigures, output: &Output) {
+    for EndToEnd { groups, latency_ms: latency, publish_latency_ms: publish } in &figures.end_to_end {
+        output.line(&format!(
+            "end to end, {}: p50 {} ms, p99 {} ms (publish p99 {} ms)",
+            plural(*groups, "group"),
+            latency.p50,
+            latency.p99,
+            publish.p99
+        ));
+    }
+    let audit = &figures.delivery_audit;
+    output.line(&format!(
+        "deliveries: {}; {} missing, {} duplicate, {} reordered; lag {}",
+        audit.read, audit.lost, audit.duplicate, audit.reordered, figures.lag
+    ));
 }

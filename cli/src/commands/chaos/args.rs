@@ -46,6 +46,9 @@ pub enum ChaosCommand {
         /// Keep each fault for a few seconds only
         #[arg(long)]
         short: bool,
+        /// Inject the faults into the running cluster, not into a private one
+        #[arg(long)]
+        installed: bool,
         #[command(flatten)]
         options: RunOptions,
     },
@@ -84,6 +87,12 @@ pub enum ChaosCommand {
         /// Require a head seen earlier, which rules out a rollback
         #[arg(long, value_name = "HEX")]
         head: Option<String>,
+    },
+    /// Run one consumer of a drill; the drill starts this itself
+    #[command(hide = true)]
+    Member {
+        /// The member's settings, as JSON
+        spec: String,
     },
 }
 

@@ -91,10 +91,17 @@ impl<'a> Session<'a> {
         self.execute(&[(plan, seed)], start.is_none().then_some(&blacked_out))
     }
 
-    pub fn run(&self, names: &[String], short: bool, options: &RunOptions) -> Result<ExitCode, CliError> {
+    pub fn run(
+        &self,
+        names: &[String],
+        short: bool,
+        installed: bool,
+        options: &RunOptions,
+    ) -> Result<ExitCode, CliError> {
         let mut drills = Vec::new();
         for name in names {
             for plan in resolve(name)? {
+                let plan = if installed { plan.installed().map_err(invalid)? } else { plan };
                 let seed = options.seed.or(plan.seed).unwrap_or_else(fresh_seed);
                 self.with_runner(|runner| runner.validate(&plan, seed)).map_err(invalid)?;
                 drills.push((if short { plan.shortened() } else { plan }, seed));

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 
 use quorate_chaos::drill::config::Config;
 use quorate_chaos::drill::library::Library;
+use quorate_chaos::group::run_member;
 
 use crate::support::error::CliError;
 use crate::support::options::GlobalArgs;
@@ -21,6 +22,9 @@ const DEFAULT_CONFIG: &str = "chaos.toml";
 const DEFAULT_LIBRARY: &str = "drills";
 
 pub fn run(args: ChaosArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    if let ChaosCommand::Member { spec } = &args.command {
+        return super::block_on(async { Ok(run_member(spec).await.map(|()| ExitCode::SUCCESS)?) });
+    }
     let file = args.config.or_else(|| Path::new(DEFAULT_CONFIG).exists().then(|| DEFAULT_CONFIG.into()));
     let config = file.as_deref().map(Config::read).transpose().map_err(invalid)?.unwrap_or_default();
     let dir = args.library.or_else(|| config.library.clone()).unwrap_or_else(|| PathBuf::from(DEFAULT_LIBRARY));
@@ -28,7 +32,7 @@ pub fn run(args: ChaosArgs, global: &GlobalArgs, output: &Output) -> Result<Exit
     let session = || Session::new(&config, &library, global, output);
     match args.command {
         ChaosCommand::Weekly { now, private, options } => session()?.weekly(now, private, &options),
-        ChaosCommand::Run { plans, short, options } => session()?.run(&plans, short, &options),
+        ChaosCommand::Run { plans, short, installed, options } => session()?.run(&plans, short, installed, &options),
         ChaosCommand::Plans { name } => drills::list_plans(name.as_deref(), output),
         ChaosCommand::List => reports::list(&library, output),
         ChaosCommand::Show { report } => reports::show(&library, report, output),
@@ -36,6 +40,7 @@ pub fn run(args: ChaosArgs, global: &GlobalArgs, output: &Output) -> Result<Exit
             reports::note(&library, report, handling, actions, author, output)
         }
         ChaosCommand::Verify { public_key, head } => reports::verify(&library, public_key, head, output),
+        ChaosCommand::Member { .. } => unreachable!("a member starts before the configuration is read"),
     }
 }
 

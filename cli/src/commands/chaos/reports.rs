@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use jiff::Timestamp;
 use quorate_chaos::drill::library::{Contents, Library, Note};
 use quorate_chaos::drill::report::{format_ms, format_optional_ms, Report, Verdict};
+use quorate_chaos::group::GroupAudit;
 use serde_json::{json, Value};
 
 use crate::support::error::{print_stderr, CliError, Exit};
@@ -149,7 +150,11 @@ pub fn brief(report: &Report, library: &Library) -> Value {
         "started_at": report.started_at,
         "seed": report.seed,
         "gap_ms": report.measured.gap_ms,
+        "takeover_ms": report.measured.takeover_ms,
+        "unmoved_pause_ms": report.measured.unmoved_pause_ms,
+        "effect_gap_ms": report.measured.effect_gap_ms,
         "audit": report.audit,
+        "group_audit": report.group_audit,
         "report": library.path_of(report, "html").display().to_string(),
         "report_json": library.path_of(report, "json").display().to_string(),
     })
@@ -174,6 +179,16 @@ pub fn summary(report: &Report, library: &Library, output: &Output) {
         let [gap, redundancy] = [measured.gap_ms, measured.redundancy_ms].map(format_optional_ms);
         let zero = plural(measured.zero_ack_seconds, "zero-ack second");
         output.paragraph("times", &format!("longest gap {gap}, {zero}, redundant after {redundancy}"));
+        if let Some(GroupAudit { delivered, redelivered, unprocessed, .. }) = report.group_audit {
+            let times = [measured.takeover_ms, measured.unmoved_pause_ms, measured.effect_gap_ms];
+            let [takeover, pause, effect] = times.map(format_optional_ms);
+            output.paragraph(
+                "group",
+                &format!("{delivered} delivered, {redelivered} of them again; {unprocessed} unprocessed"),
+            );
+            output
+                .paragraph("", &format!("takeover {takeover}, unmoved partitions paused {pause}, effect gap {effect}"));
+        }
     }
     output.line(&format!("  report   {}", library.path_of(report, "html").display()));
 }
