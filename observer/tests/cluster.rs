@@ -1,4 +1,4 @@
-//! Runs three observers in one process, with real logs, and tests sessions, routes and administration over gRPC.
+//! Runs three observers in one process, with real logs, and tests their gRPC services.
 
 use std::future::Future;
 use std::net::{SocketAddr, TcpListener};
@@ -17,6 +17,8 @@ use quorate_proto::status::refusal;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1::admin_client::AdminClient;
 use quorate_proto::v1::directory_client::DirectoryClient;
+use quorate_proto::v1::groups_client::GroupsClient;
+use quorate_proto::v1::join_response::Kind;
 use quorate_proto::v1::{self, CreateTopicRequest, ListNodesRequest, WatchRoutesRequest};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -161,6 +163,7 @@ async fn observers_register_nodes_create_topics_push_routes_and_accept_exit_noti
 
     watches(follower).await;
     assigned_and_permitted(&mut sessions, leader).await;
+    groups(leader, follower).await;
     exits(leader, follower).await;
 }
 
@@ -220,6 +223,99 @@ async fn assigned_and_permitted(sessions: &mut [(u64, SocketAddr, Session)], lea
         }
     };
     assert!(permits.iter().all(|p| p.predecessors_ended && p.evidence.is_empty()));
+}
+
+/// A member of the group `g`, which sends heartbeats until it is dropped.
+struct GroupMember {
+    responses: Streaming<v1::JoinResponse>,
+    _alive: tokio::task::JoinSet<()>,
+}
+
+impl GroupMember {
+    async fn join(address: SocketAddr, id: u8) -> Self {
+        let identity = v1::MemberIdentity {
+            group: "g".to_owned(),
+            topic: "orders".to_owned(),
+            member_id: vec![id; 16].into(),
+            name: format!("m{id}"),
+            ..Default::default()
+        };
+        let heartbeat = v1::MemberHeartbeat { identity: Some(identity), ..Default::default() };
+        let ((up, out), mut alive) = (mpsc::channel(1), tokio::task::JoinSet::new());
+        alive.spawn(async move {
+            while up.send(heartbeat.clone()).await.is_ok() {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        });
+        let responses = GroupsClient::new(channel(address)).join(ReceiverStream::new(out)).await.expect("opens");
+        Self { responses: responses.into_inner(), _alive: alive }
+    }
+
+    async fn next(&mut self) -> Kind {
+        self.responses.message().await.expect("open").and_then(|response| response.kind).expect("a response")
+    }
+}
+
+/// Forwards one connection to `to`. Sending `true` freezes it, as SIGSTOP would. `false` closes it, as SIGKILL would.
+async fn proxy(to: SocketAddr) -> (SocketAddr, tokio::sync::oneshot::Sender<bool>) {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let (address, (control, fault)) = (listener.local_addr().expect("bound"), tokio::sync::oneshot::channel());
+    tokio::spawn(async move {
+        let (mut client, _) = listener.accept().await.expect("accepts");
+        let mut server = tokio::net::TcpStream::connect(to).await.expect("connects");
+        let freeze = tokio::select! {
+            _ = tokio::io::copy_bidirectional(&mut client, &mut server) => false,
+            freeze = fault => freeze == Ok(true),
+        };
+        if freeze {
+            std::future::pending::<()>().await;
+        }
+    });
+    (address, control)
+}
+
+/// Joins a member, breaks its connection, and returns the longest silence that the leader reported before it removed
+/// the member.
+async fn silence_before_removal(leader: SocketAddr, id: u8, freeze: bool) -> Duration {
+    let (address, control) = proxy(leader).await;
+    let mut member = GroupMember::join(address, id).await;
+    assert!(matches!(member.next().await, Kind::Assignment(all) if all.grants.len() == 2));
+    control.send(freeze).expect("the proxy runs");
+    let (client, longest) = (GroupsClient::new(channel(leader)), std::cell::Cell::new(0));
+    until("the removal", || async {
+        let group = client.clone().describe_group(v1::DescribeGroupRequest { group: "g".to_owned() }).await;
+        let members = group.expect("the group exists").into_inner().members;
+        longest.set(members.iter().map(|member| member.silent_ms).fold(longest.get(), u64::max));
+        members.is_empty().then_some(())
+    })
+    .await;
+    Duration::from_millis(longest.get())
+}
+
+async fn groups(leader: SocketAddr, follower: SocketAddr) {
+    let mut misdirected = GroupMember::join(follower, 1).await;
+    assert!(matches!(misdirected.next().await, Kind::Error(error) if error.reason() == Reason::NotLeader));
+    assert!(misdirected.responses.message().await.expect("a regular end").is_none());
+    // The keep-alive fails after 1.5 s, and the session times out after 3 s.
+    let between = Duration::from_secs(2);
+    assert!(silence_before_removal(leader, 2, false).await < between);
+    assert!(silence_before_removal(leader, 3, true).await > between);
+
+    let mut client = GroupsClient::new(channel(leader));
+    let group = client.describe_group(v1::DescribeGroupRequest { group: "g".to_owned() }).await.expect("exists");
+    let reset = |partition| v1::PartitionReset { partition, after: Some(4), high_watermark: 9, ..Default::default() };
+    let mut request = v1::ResetGroupRequest {
+        group: "g".to_owned(),
+        topic: "orders".to_owned(),
+        topic_id: group.get_ref().topics[0].topic_id.clone(),
+        partitions: vec![reset(0), reset(1)],
+        ..Default::default()
+    };
+    request.plan = client.reset_group(request.clone()).await.expect("a preview").into_inner().plan;
+    let done = client.reset_group(request.clone()).await.expect("executed").into_inner();
+    assert_eq!((done.executed, done.partitions), (true, request.partitions));
+    client.delete_group(v1::DeleteGroupRequest { group: "g".to_owned(), ..Default::default() }).await.expect("deleted");
+    assert_eq!(client.list_groups(v1::ListGroupsRequest {}).await.expect("listed").into_inner().groups, []);
 }
 
 async fn exits(leader: SocketAddr, follower: SocketAddr) {

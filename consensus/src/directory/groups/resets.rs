@@ -71,7 +71,7 @@ impl ConsumerGroups {
     /// Checks that the group may be reset on the topic now. Returns the reset to reverse if `undo` is set.
     ///
     /// # Errors
-    /// `GROUP_ACTIVE`; `LIMIT_EXCEEDED`; for an undo, `UNKNOWN_GROUP`, or `INVALID_ARGUMENT` if there is nothing to undo.
+    /// `GROUP_ACTIVE`; `LIMIT_EXCEEDED`; for an undo, `UNKNOWN_GROUP`, or `INVALID_ARGUMENT` without a reset.
     pub fn check_reset(&self, name: &GroupName, topic: &Topic, undo: bool) -> Result<Option<&v1::GroupReset>, Refusal> {
         self.ensure_inactive(name)?;
         if !undo {

@@ -1,6 +1,7 @@
 //! Tests of the directory's state machine, command by command.
 
 mod change;
+mod groups;
 mod topics;
 
 use std::collections::BTreeSet;

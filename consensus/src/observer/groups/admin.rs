@@ -170,7 +170,7 @@ fn check_new_offsets(
                 let what = format!("partition {index} would not return to its offset before the latest reset");
                 return Err(invalid(group, what, "describe the group again, and repeat the call"));
             }
-            None if reset.after.is_none() => {
+            None if reset.after.is_none() && reset.before.is_some() => {
                 return Err(invalid(group, format!("partition {index} has no new offset"), "set `after`"));
             }
             _ => {}
@@ -183,10 +183,10 @@ fn check_new_offsets(
     Ok(())
 }
 
-/// Describes `offset` if it is outside the watermarks of `partition`.
+/// Describes `offset` if it is outside the watermarks of `partition`. An offset that stays as it is always passes.
 fn out_of_range(offset: Option<u64>, partition: &PartitionReset) -> Option<String> {
-    let PartitionReset { partition, low_watermark: low, high_watermark: high, .. } = *partition;
-    let offset = offset.filter(|offset| !(low..=high).contains(offset))?;
+    let PartitionReset { partition, before, low_watermark: low, high_watermark: high, .. } = *partition;
+    let offset = offset.filter(|offset| Some(*offset) != before && !(low..=high).contains(offset))?;
     Some(format!("offset {offset} is outside the range of partition {partition}, which is {low} to {high}"))
 }
 

@@ -4,6 +4,7 @@ mod accept_time;
 mod break_glass;
 mod disk;
 mod feature_level;
+mod groups;
 mod handoff;
 mod harness;
 mod outages;

@@ -6,6 +6,7 @@ use quorate_proto::control::LogIntegrity;
 use quorate_proto::ids::{DirectoryVersion, NodeId, OperationId, PermitEpoch};
 use quorate_proto::refusal::Reason;
 
+use super::groups::TestMember;
 use super::harness::TestCluster;
 use super::{group, led_by, MS};
 use crate::observer::event::AdminRequest;
@@ -120,6 +121,26 @@ fn a_rebuild_waits_for_old_leases_and_fences_everything_older() {
     cluster.disconnect(leader_before, true);
     cluster.exit_notice(leader_before, super::SECRET);
     cluster.run_until("another leader", |w| w.all_led() && led_by(w, group()) != leader_before);
+}
+
+#[test]
+fn a_rebuild_keeps_consumer_groups_and_raises_their_epochs() {
+    let mut cluster = TestCluster::serving(2);
+    let mut first = TestMember::join(&mut cluster, 1);
+    first.close(&mut cluster, false);
+    // The nodes' copy predates this grant.
+    let mut member = TestMember::join(&mut cluster, 2);
+    let old = member.grants(&cluster)[0].epoch;
+    wiped(&mut cluster);
+    member.connect(&mut cluster);
+    assert_eq!(member.error(&cluster), Some(Reason::Busy), "the member must retry, and not give up");
+    cluster.run(Duration::from_secs(15));
+    let shown = plan(&cluster).expect("a plan");
+    rebuild(&mut cluster, &shown.token).expect("done");
+    let (_, group) = cluster.directory().consumer_groups().iter().next().expect("the group survives");
+    assert!(group.members.is_empty());
+    member.connect(&mut cluster);
+    assert!(member.grants(&cluster).iter().map(|grant| grant.epoch > old).eq([true, true]));
 }
 
 #[test]
