@@ -15,6 +15,7 @@ pub mod net;
 pub use crate::core::config::OnGap;
 #[cfg(not(feature = "net"))]
 pub use crate::core::error::{SendError, Unresolved};
+pub use crate::core::group::dead_letter::DeadLetter;
 pub use crate::core::group::{GroupEvent, PartitionStatus, StallReason};
 pub use crate::core::key_outcome::KeyOutcome;
 pub use crate::core::receipt::{ProducerStats, Receipt};
@@ -27,7 +28,10 @@ pub use crate::net::{
 #[cfg(feature = "net")]
 pub use crate::net::{CommitFuture, Delivery, GroupConsumer, GroupConsumerBuilder, GroupEvents, GroupHandle};
 #[cfg(feature = "net")]
-pub use crate::net::{GroupPartition, GroupResetReport, GroupStatus, OffsetChange, PartitionProgress, ResetTarget};
+pub use crate::net::{
+    DeadLetterQueue, GroupPartition, GroupResetReport, GroupStatus, OffsetChange, PartitionProgress, ResetTarget,
+    SettleReport, StoredDeadLetter,
+};
 #[cfg(feature = "net")]
 pub use crate::net::{KeyTrace, RecordTrace};
 pub use quorate_proto::batch::Codec;

@@ -9,7 +9,7 @@ use serde_json::{json, Value};
 use crate::support::connect::{client, with_timeout};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
-use crate::support::output::Output;
+use crate::support::output::{escape, Output, Text};
 use crate::support::time::format_timestamp;
 
 const MAX_RECORDS: u32 = 100;
@@ -42,8 +42,12 @@ pub async fn show(global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliE
     } else {
         for r in &records {
             let when = format_timestamp(r.at_us);
-            output.line(&format!("{} {when} {} {} {} ({})", r.id, r.principal, r.operation, r.subject, r.arguments));
-            output.item(&r.effect);
+            let arguments = if r.arguments.is_empty() { String::new() } else { format!(" ({})", r.arguments) };
+            let mut text = Text::default();
+            text.line(&escape(&format!("{} {when} {}", r.id, r.principal)));
+            text.item(&escape(&format!("{} {}{arguments}", r.operation, r.subject)));
+            text.item(&escape(&r.effect));
+            output.line(&text.to_string());
         }
     }
     Ok(Exit::Ok.into())

@@ -12,6 +12,7 @@ mod chaos;
 mod cluster;
 mod config;
 mod consume;
+mod dlq;
 mod group;
 mod leader;
 mod node;
@@ -93,11 +94,14 @@ enum Command {
     Audit(audit::AuditCommand),
     /// Publish the rows of a file or of standard input
     Produce(produce::args::ProduceArgs),
-    /// Print the records of a topic
+    /// Print the records of a topic, alone or as a member of a consumer group
     Consume(consume::args::ConsumeArgs),
     /// Inspect, reset and delete consumer groups
     #[command(subcommand)]
     Group(group::args::GroupCommand),
+    /// Inspect, retry and discard a consumer group's dead letters
+    #[command(subcommand)]
+    Dlq(dlq::args::DlqCommand),
     /// Look up whether a record was committed, by its idempotency key
     #[command(after_help = outcome::OUTCOME_HELP)]
     Outcome(outcome::KeyArgs),
@@ -165,6 +169,7 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
         Command::Produce(args) => block_on(produce::run(args, global, output)),
         Command::Consume(args) => block_on(consume::run(args, global, output)),
         Command::Group(command) => block_on(group::run(command, global, output)),
+        Command::Dlq(command) => block_on(dlq::run(command, global, output)),
         Command::Outcome(args) => block_on(outcome::outcome(args, global, output)),
         Command::Resolve(args) => block_on(outcome::resolve(args, global, output)),
         Command::Trace(args) => block_on(trace::run(args, global, output)),

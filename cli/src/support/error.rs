@@ -88,6 +88,10 @@ impl CliError {
         self.reason == reason.as_str_name()
     }
 
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
     /// Appends a line to the message.
     pub fn with_hint(mut self, line: &str) -> Self {
         self.message.push('\n');

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::options::{GlobalArgs, OutputFormat};
 
 /// Text is wrapped at this width, even on a wider terminal.
-const TEXT_WIDTH: usize = 80;
+pub const TEXT_WIDTH: usize = 80;
 /// The indentation of a labelled paragraph.
 const LABEL_WIDTH: usize = 11;
 

@@ -20,6 +20,7 @@ mod trace;
 mod transport;
 
 pub use admin::cluster::Admin;
+pub use admin::dead_letters::{DeadLetterQueue, SettleReport, StoredDeadLetter};
 pub use admin::group_reset::{GroupResetReport, OffsetChange, ResetTarget};
 pub use admin::groups::{GroupPartition, GroupStatus, PartitionProgress};
 pub use client::{Client, ClientBuilder, ConnectError};

@@ -1,26 +1,29 @@
-//! `quorate consume`: prints records to standard output. It joins no group and commits no offsets.
+//! `quorate consume`: prints records to standard output. This file reads a `range` of positions and commits nothing.
+//! `group` reads as a member of a consumer group. Both use `print` and `outages`.
 
 pub mod args;
+mod group;
+mod outages;
 pub mod position;
 pub mod print;
 mod range;
 
-use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use futures::FutureExt;
-use quorate_client::{Consumer, Outage, PartitionNo, Refusal};
+use quorate_client::Consumer;
 use rustix::event::{poll, PollFd, PollFlags, Timespec};
 use tokio::time::Instant;
 
 use crate::support::connect::client;
-use crate::support::error::{print_stderr, CliError, Exit};
+use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{plural, Output};
 use crate::support::signals::{exit_now, Interrupt};
 
 use args::ConsumeArgs;
+use outages::OutageReporter;
 use print::Printer;
 use range::{OffsetLookup, Range};
 
@@ -28,33 +31,39 @@ use range::{OffsetLookup, Range};
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Flush after this time without a record.
 const FLUSH_AFTER: Duration = Duration::from_millis(2);
-/// Report an outage once it has lasted this long. A planned handoff is shorter.
-const REPORT_AFTER: Duration = Duration::from_millis(200);
-/// With `--until` or `--count` but no `--timeout`, fail once an outage has lasted this long.
-const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a signal, exit within this time even if standard output is blocked.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 const TRUNCATED: &str = "interrupted; the output is incomplete";
 
 pub async fn run(args: ConsumeArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    if let Some(name) = &args.group {
+        return group::run(&args, name, global, output).await;
+    }
     let printer = Printer::new(&args, output)?;
     let client = client(global).await?;
     let offsets = OffsetLookup::new(&client, &args.topic, global);
     let (consumer, range) = range::open(&args, &offsets).await?;
-    let interrupt = Interrupt::install(TRUNCATED)?;
-    let watchdog = interrupt.clone();
-    tokio::spawn(async move {
-        watchdog.received().await;
-        tokio::time::sleep(EXIT_TIMEOUT).await;
-        exit_now(TRUNCATED);
-    });
-    let mut reader = Reader { args: &args, global, consumer, range, printer, printed: 0, reported: BTreeSet::new() };
+    let interrupt = exit_after_signal(EXIT_TIMEOUT, TRUNCATED)?;
+    let outages = OutageReporter::new(&args, global);
+    let mut reader = Reader { args: &args, global, consumer, range, printer, printed: 0, outages };
     let ended = reader.read(&offsets, &interrupt).await;
     // Flush after an error too: the records before it are valid.
     if reader.printer.flush()? {
         reader.check_complete(ended?)?;
     }
     Ok(Exit::Ok.into())
+}
+
+/// Handles signals, and exits with `message` if the command is still running `timeout` after one.
+fn exit_after_signal(timeout: Duration, message: &'static str) -> Result<Interrupt, CliError> {
+    let interrupt = Interrupt::install(message)?;
+    let watchdog = interrupt.clone();
+    tokio::spawn(async move {
+        watchdog.received().await;
+        tokio::time::sleep(timeout).await;
+        exit_now(message);
+    });
+    Ok(interrupt)
 }
 
 /// Why reading stopped.
@@ -73,8 +82,7 @@ struct Reader<'a> {
     range: Range,
     printer: Printer,
     printed: u64,
-    /// Partitions whose current outage has been reported.
-    reported: BTreeSet<PartitionNo>,
+    outages: OutageReporter<'a>,
 }
 
 impl Reader<'_> {
@@ -96,7 +104,7 @@ impl Reader<'_> {
                 if !self.printer.flush()? || pipe_is_closed() {
                     return Ok(StopReason::Complete);
                 }
-                self.report_outages()?;
+                self.outages.update(&self.consumer.outages())?;
                 self.range.fix_ends_when_due(offsets, &mut self.consumer).await?;
                 continue;
             }
@@ -123,54 +131,34 @@ impl Reader<'_> {
         }
     }
 
-    fn report_outages(&mut self) -> Result<(), CliError> {
-        let outages = self.consumer.outages();
-        let failing: BTreeSet<_> = outages.iter().map(|outage| outage.partition).collect();
-        for partition in self.reported.difference(&failing) {
-            print_stderr(&format!("{}/{} can be read again", self.args.topic, partition.get()));
+    /// Fails if the output may lack records that were asked for.
+    fn check_complete(&self, ended: StopReason) -> Result<(), CliError> {
+        if let Some(outage) = self.consumer.outages().first().filter(|_| ended != StopReason::Complete) {
+            return Err(self.outages.describe(outage).into());
         }
-        self.reported.retain(|partition| failing.contains(partition));
-        let bounded = self.args.until.is_some() || self.args.count.is_some();
-        for outage in outages.iter().filter(|outage| outage.since.elapsed() >= REPORT_AFTER) {
-            if self.reported.insert(outage.partition) {
-                let Refusal { reason, message: what, .. } = self.describe(outage);
-                print_stderr(&format!("warning: {what} ({}); retrying", reason.as_str_name()));
-            }
-            if bounded && self.global.timeout.is_none() && outage.since.elapsed() >= OUTAGE_TIMEOUT {
-                return Err(self.describe(outage).into());
-            }
+        check_count_and_until(self.args, self.printed, ended)?;
+        if ended == StopReason::TimedOut && self.range.unread() > 0 {
+            let unread = plural(self.range.unread(), "existing record");
+            let message = format!("could not read {unread} within --timeout; use --until end to read to the end");
+            return Err(CliError::deadline(message));
         }
         Ok(())
     }
+}
 
-    fn describe(&self, outage: &Outage) -> Refusal {
-        let Outage { partition, address, cause, .. } = outage;
-        let from = address.as_ref().map_or_else(String::new, |address| format!(" from {address}"));
-        let what = format!("cannot read {}/{}{from}: {}", self.args.topic, partition.get(), cause.message);
-        Refusal { message: what, ..cause.clone() }
-    }
-
-    /// Fails if the output may lack records that were asked for.
-    fn check_complete(&self, ended: StopReason) -> Result<(), CliError> {
-        let (why, fail): (_, fn(String) -> CliError) = match ended {
-            StopReason::Complete => return Ok(()),
-            StopReason::TimedOut => ("within --timeout", CliError::deadline),
-            StopReason::Interrupted => ("before the interruption", CliError::error),
-        };
-        if let Some(outage) = self.consumer.outages().first() {
-            return Err(self.describe(outage).into());
-        }
-        let (printed, unread) = (self.printed, self.range.unread());
-        if let Some(count) = self.args.count {
-            Err(fail(format!("received {printed} of {} {why}", plural(count, "record"))))
-        } else if self.args.until.is_some() {
-            Err(fail(format!("--until was not reached {why}; printed {}", plural(printed, "record"))))
-        } else if ended == StopReason::TimedOut && unread > 0 {
-            let unread = plural(unread, "existing record");
-            Err(fail(format!("could not read {unread} {why}; use --until end to read to the end")))
-        } else {
-            Ok(())
-        }
+/// Fails if reading stopped before `--count` or `--until` was reached.
+fn check_count_and_until(args: &ConsumeArgs, printed: u64, ended: StopReason) -> Result<(), CliError> {
+    let (why, fail): (_, fn(String) -> CliError) = match ended {
+        StopReason::Complete => return Ok(()),
+        StopReason::TimedOut => ("within --timeout", CliError::deadline),
+        StopReason::Interrupted => ("before the interruption", CliError::error),
+    };
+    if let Some(count) = args.count {
+        Err(fail(format!("received {printed} of {} {why}", plural(count, "record"))))
+    } else if args.until.is_some() {
+        Err(fail(format!("--until was not reached {why}; printed {}", plural(printed, "record"))))
+    } else {
+        Ok(())
     }
 }
 

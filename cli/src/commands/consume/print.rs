@@ -110,6 +110,19 @@ enum Style {
     Json { topic: String },
 }
 
+impl Style {
+    fn render(&self, record: &ConsumerRecord, into: &mut Vec<u8>) {
+        match self {
+            Self::Template(template) => template.render(record, into),
+            Self::Raw => into.extend_from_slice(&record.value),
+            Self::Json { topic } => {
+                into.extend_from_slice(as_json(topic, record).to_string().as_bytes());
+                into.push(b'\n');
+            }
+        }
+    }
+}
+
 /// Buffers records and writes them in large pieces.
 pub struct Printer {
     style: Style,
@@ -128,16 +141,16 @@ impl Printer {
         Ok(Self { style, buffer: Vec::new() })
     }
 
+    /// Returns the output for one record, without writing it.
+    pub fn render(&self, record: &ConsumerRecord) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.style.render(record, &mut bytes);
+        bytes
+    }
+
     /// Returns false if the reader has closed the pipe.
     pub fn print(&mut self, record: &ConsumerRecord) -> Result<bool, CliError> {
-        match &self.style {
-            Style::Template(template) => template.render(record, &mut self.buffer),
-            Style::Raw => self.buffer.extend_from_slice(&record.value),
-            Style::Json { topic } => {
-                self.buffer.extend_from_slice(as_json(topic, record).to_string().as_bytes());
-                self.buffer.push(b'\n');
-            }
-        }
+        self.style.render(record, &mut self.buffer);
         if self.buffer.len() < BUFFER_BYTES {
             return Ok(true);
         }
@@ -162,12 +175,21 @@ impl Printer {
 }
 
 /// Sets `name` to the bytes if they are UTF-8, and otherwise `name_hex` to their hexadecimal form.
-fn put(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
+pub fn put(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
     let Some(bytes) = bytes else { return object[name] = Value::Null };
     match std::str::from_utf8(bytes) {
         Ok(text) => object[name] = text.into(),
         Err(_) => object[format!("{name}_hex")] = bytes.iter().map(|b| format!("{b:02x}")).collect::<String>().into(),
     }
+}
+
+pub fn headers_json(headers: &[(String, bytes::Bytes)]) -> Value {
+    let header = |(name, value): &(String, bytes::Bytes)| {
+        let mut pair = json!({ "name": name });
+        put(&mut pair, "value", Some(value));
+        pair
+    };
+    headers.iter().map(header).collect()
 }
 
 fn as_json(topic: &str, record: &ConsumerRecord) -> Value {
@@ -185,11 +207,6 @@ fn as_json(topic: &str, record: &ConsumerRecord) -> Value {
         log_time,
         leader_epoch: epoch,
     } = record;
-    let header = |(name, value): &(String, bytes::Bytes)| {
-        let mut pair = json!({ "name": name });
-        put(&mut pair, "value", Some(value));
-        pair
-    };
     let mut object = json!({
         "schema": "quorate.message.v2",
         "topic": topic,
@@ -200,7 +217,7 @@ fn as_json(topic: &str, record: &ConsumerRecord) -> Value {
         "timestamp_us": timestamp.0,
         "key_created_at_us": key_created_at.map(|at| at.0),
         "not_after_us": not_after.map(|at| at.0),
-        "headers": headers.iter().map(header).collect::<Vec<_>>(),
+        "headers": headers_json(headers),
     });
     put(&mut object, "key", key.as_deref());
     put(&mut object, "idempotency_key", idempotency_key.as_deref());

@@ -93,12 +93,13 @@ pub async fn open(args: &ConsumeArgs, offsets: &OffsetLookup<'_>) -> Result<(Con
     let OffsetLookup { client, topic, global, .. } = *offsets;
     let all = with_timeout(global, "topic lookup", async { Ok(client.list_partitions(topic).await?) }).await?;
     let partitions = args.partition.map_or(all, |partition| vec![PartitionNo(partition)]);
+    let from = args.from.unwrap_or(Position::Earliest);
     let time_of = |position| if let Position::Time(time) = position { Some(time) } else { None };
     let until_time = args.until.and_then(time_of).filter(|time| time.0 > now_micros());
     let find = |partition| async move {
         let initial_end = offsets.get(partition, StartAt::Latest).await?;
-        let next = offsets.of(partition, args.from, initial_end).await?;
-        if matches!(args.from, Position::Offset(_)) && next > initial_end {
+        let next = offsets.of(partition, from, initial_end).await?;
+        if matches!(from, Position::Offset(_)) && next > initial_end {
             let what = format!("offset {} is beyond the end, {}", next.get(), initial_end.get());
             let (subject, action) = (format!("{topic}/{}", partition.get()), "use a smaller offset, or --partition");
             return Err(Refusal::new(Reason::OffsetOutOfRange, what, subject, action).into());
@@ -113,14 +114,14 @@ pub async fn open(args: &ConsumeArgs, offsets: &OffsetLookup<'_>) -> Result<(Con
     let mut open: BTreeMap<_, _> = cursors.into_iter().filter(|(_, cursor)| !cursor.is_done()).collect();
     let mut builder = client.consumer(topic).partitions(open.keys().copied());
     // For `earliest` the consumer finds the start itself, and moves it if retention deletes it meanwhile.
-    if args.from != Position::Earliest {
+    if from != Position::Earliest {
         for (partition, cursor) in &open {
             builder = builder.start_partition_at(*partition, StartAt::Offset(cursor.next));
         }
     }
     let mut consumer = with_timeout(global, "offset lookup", async { Ok(builder.build().await?) }).await?;
     open.iter_mut().for_each(|(partition, cursor)| cursor.next = consumer.start_offsets()[partition]);
-    let mut range = Range { open, from_time: time_of(args.from), until_time };
+    let mut range = Range { open, from_time: time_of(from), until_time };
     range.stop_finished(&mut consumer);
     Ok((consumer, range))
 }

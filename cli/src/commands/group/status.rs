@@ -302,14 +302,17 @@ fn partition_json(partition: &GroupPartition) -> Value {
     })
 }
 
+pub fn failure_json(Failure { attempt, member, reason, at_us }: &Failure) -> Value {
+    json!({ "attempt": attempt, "member": member, "reason": reason, "at_us": at_us })
+}
+
 fn add_details(value: &mut Value, progress: &PartitionProgress) {
-    let failure = |Failure { attempt, member, reason, at_us }: &Failure| json!({ "attempt": attempt, "member": member, "reason": reason, "at_us": at_us });
     let retry = |retry: &Retry| {
         json!({
             "offset": retry.offset,
             "not_before_us": retry.not_before_us,
             "dead_lettering": retry.dead_letter_id != 0,
-            "failures": retry.failures.iter().map(failure).collect::<Value>(),
+            "failures": retry.failures.iter().map(failure_json).collect::<Value>(),
         })
     };
     value["epoch"] = progress.epoch.get().into();

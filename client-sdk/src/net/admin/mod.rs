@@ -3,6 +3,7 @@
 //! consumer groups, and also call the partition leaders.
 
 pub(super) mod cluster;
+pub(super) mod dead_letters;
 pub(super) mod group_reset;
 pub(super) mod groups;
 mod topic_wait;
