@@ -1,3 +1,5 @@
-//! Consumer groups.
+//! Consumer groups. `fixture` has what the tests share.
 
 mod faults;
+mod fixture;
+mod sdk;

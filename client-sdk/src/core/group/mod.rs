@@ -15,6 +15,8 @@ mod event;
 mod member;
 mod partition;
 mod session;
+#[cfg(test)]
+mod tests;
 
 pub use config::GroupConfig;
 pub use delivery::Delivery;

@@ -19,8 +19,8 @@ impl GroupConsumer {
     ///
     /// `Ok` acknowledges the record. `Err` or a panic nacks it, with the error's text and the retry backoff.
     ///
-    /// It runs until [`GroupHandle::stop`](super::GroupHandle::stop) or the first error in the stream. It then waits for
-    /// the running handlers, and closes the consumer.
+    /// It runs until [`GroupHandle::stop`](super::GroupHandle::stop) or the first error in the stream. It then waits
+    /// for the running handlers, and closes the consumer.
     ///
     /// ```no_run
     /// # use quorate_client::{ConsumerRecord, GroupConsumer, Refusal};

@@ -58,7 +58,7 @@ impl Telemetry {
             }
             GroupEvent::Lost { partition } => {
                 self.partitions_lost.increment(1);
-                tracing::warn!(%group, %topic, %partition, "the partition is lost; uncommitted records are redelivered");
+                tracing::warn!(%group, %topic, %partition, "the partition was lost without a release");
             }
             GroupEvent::Stalled { partition, reason } => {
                 tracing::warn!(%group, %topic, %partition, "no new records are delivered: {reason}");
@@ -72,7 +72,7 @@ impl Telemetry {
             }
             GroupEvent::DeadLettered { .. } => self.dead_letters.increment(1),
             GroupEvent::DeadLetterDelayed { partition, offset, cause } => {
-                tracing::warn!(%group, %topic, %partition, %offset, "a dead letter could not be published yet: {cause}");
+                tracing::warn!(%group, %topic, %partition, %offset, "a dead letter is delayed: {cause}");
             }
             GroupEvent::Started { .. } | GroupEvent::Revoking { .. } | GroupEvent::Missed { .. } => {}
         }

@@ -1,4 +1,4 @@
-//! The commit pipeline (protocol G2). One commit is in flight, and everything that happens meanwhile goes into the next.
+//! The commit pipeline (protocol G2). One commit is in flight, and what happens meanwhile goes into the next.
 
 use std::time::Duration;
 

@@ -39,8 +39,6 @@ pub(super) struct Reader {
     requeued_unread: BTreeMap<Offset, u32>,
     requeued_request: Option<(RequestId, Offset)>,
     requeued_fetched: Option<(Offset, Result<ConsumerRecord, Refusal>)>,
-    /// How many of the unread ones have failed. Their keys are unknown, so the log is not read meanwhile.
-    requeued_failed: usize,
 }
 
 impl Reader {
@@ -54,7 +52,6 @@ impl Reader {
             ..Self::default()
         };
         reader.requeued_unread = reader.requeued.iter().map(|offset| (*offset, reader.attempts(*offset))).collect();
-        reader.requeued_failed = reader.requeued.iter().filter(|offset| reader.retries.contains_key(offset)).count();
         reader
     }
 
@@ -63,8 +60,18 @@ impl Reader {
         range.filter(|range| range.start <= offset.get()).map_or(0, |range| range.attempt)
     }
 
+    /// The next record of the log that was never acknowledged.
+    fn position(&self) -> Offset {
+        self.acked.first_missing_from(self.prefetch.position())
+    }
+
+    /// The requeued record to read before that one. Reading in offset order keeps the order of each key.
+    fn next_requeued(&self) -> Option<Offset> {
+        self.requeued_unread.keys().next().copied().filter(|offset| *offset < self.position())
+    }
+
     pub fn has_unread(&self, high_watermark: Offset) -> bool {
-        self.acked.first_missing_from(self.prefetch.position()) < high_watermark || !self.requeued_unread.is_empty()
+        self.position() < high_watermark || !self.requeued_unread.is_empty()
     }
 
     /// Handles a commit that acknowledged the requeued records `acked`, and after which `requeued` remain.
@@ -82,7 +89,7 @@ impl Reader {
     pub fn fetch(&mut self, cx: &mut Context, partition: PartitionNo) {
         self.prefetch.fetch(cx, partition, &self.acked);
         if self.requeued_request.is_none() && self.requeued_fetched.is_none() {
-            if let Some((&offset, _)) = self.requeued_unread.first_key_value() {
+            if let Some(offset) = self.next_requeued() {
                 self.requeued_request = Some((cx.request(partition, Request::Fetch { offset, max_bytes: 1 }), offset));
             }
         }
@@ -110,7 +117,6 @@ impl Reader {
         if let Some((offset, fetched)) = self.requeued_fetched.take() {
             let attempts = self.requeued_unread.remove(&offset).unwrap_or_default();
             let retry = self.retries.remove(&offset);
-            self.requeued_failed -= usize::from(retry.is_some());
             return Some(match fetched {
                 Ok(record) => Read::Record(Unacked::new(record, attempts, true), retry),
                 Err(cause) if cause.reason == Reason::OffsetOutOfRange => {
@@ -119,7 +125,7 @@ impl Reader {
                 Err(cause) => Read::Failed(cause),
             });
         }
-        if self.requeued_failed > 0 {
+        if self.next_requeued().is_some() {
             return None;
         }
         loop {
