@@ -21,7 +21,7 @@ use crate::common::{binary, pipe, until, CommandOutput};
 /// Longest wait for a line of output, on a loaded machine.
 const LINE_LIMIT: Duration = Duration::from_secs(60);
 
-fn shared() -> &'static Cluster {
+pub fn shared() -> &'static Cluster {
     static SHARED: OnceLock<Cluster> = OnceLock::new();
     SHARED.get_or_init(|| {
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("first-use");
@@ -30,26 +30,26 @@ fn shared() -> &'static Cluster {
 }
 
 /// `quorate` with these space-separated arguments.
-fn command_on(cluster: &Cluster, line: &str) -> Command {
+pub fn command_on(cluster: &Cluster, line: &str) -> Command {
     let mut command = cluster.command();
     command.args(line.split_whitespace());
     command
 }
 
-fn command(line: &str) -> Command {
+pub fn command(line: &str) -> Command {
     command_on(shared(), line)
 }
 
-fn run(line: &str) -> CommandOutput {
+pub fn run(line: &str) -> CommandOutput {
     command(line).output().expect("the binary runs").into()
 }
 
-fn feed(line: &str, input: impl AsRef<[u8]>) -> CommandOutput {
+pub fn feed(line: &str, input: impl AsRef<[u8]>) -> CommandOutput {
     pipe(&mut command(line), input.as_ref())
 }
 
 /// Creates a topic and waits until all its partitions serve.
-fn create(topic: &str, partitions: u32) {
+pub fn create(topic: &str, partitions: u32) {
     run(&format!("topic create {topic} --partitions {partitions} --keys 10000")).ok();
     read(topic);
 }
@@ -59,24 +59,24 @@ fn read(topic: &str) -> String {
     run(&format!("consume {topic} --until end")).ok().text()
 }
 
-fn numbers(range: std::ops::Range<u32>) -> String {
+pub fn numbers(range: std::ops::Range<u32>) -> String {
     range.map(|number| format!("{number}\n")).collect()
 }
 
 #[track_caller]
-fn assert_fails(done: &CommandOutput, code: i32, message: &str) {
+pub fn assert_fails(done: &CommandOutput, code: i32, message: &str) {
     assert!(done.code() == code && done.stderr.contains(message), "{}: {}\n{}", done.code(), done.text(), done.stderr);
 }
 
 /// A command whose standard input stays open, and whose output is read while it runs.
-struct Running {
+pub struct Running {
     child: Child,
     stdout: Receiver<String>,
     stderr: Receiver<String>,
 }
 
 impl Running {
-    fn start(mut command: Command) -> Self {
+    pub fn start(mut command: Command) -> Self {
         fn lines(stream: impl Read + Send + 'static) -> Receiver<String> {
             let (sender, receiver) = channel();
             std::thread::spawn(move || {
@@ -98,7 +98,7 @@ impl Running {
         self.child.stdin = None;
     }
 
-    fn next_line(&self) -> String {
+    pub fn next_line(&self) -> String {
         self.stdout.recv_timeout(LINE_LIMIT).expect("a line of output")
     }
 
@@ -108,12 +108,12 @@ impl Running {
         lines.find(|line| line.contains(text)).unwrap_or_else(|| panic!("no line with `{text}`"))
     }
 
-    fn signal(&self, signal: Signal) {
+    pub fn signal(&self, signal: Signal) {
         ProcessId(self.child.id()).signal(signal).expect("our child");
     }
 
     /// Waits for the exit, and returns the output that was not read yet.
-    fn finish(mut self) -> CommandOutput {
+    pub fn finish(mut self) -> CommandOutput {
         let status = until("the command to exit", || self.child.try_wait().expect("our child"));
         let rest = |lines: &Receiver<String>| lines.iter().map(|line| line + "\n").collect::<String>();
         CommandOutput { status, stdout: rest(&self.stdout).into_bytes(), stderr: rest(&self.stderr) }

@@ -1,5 +1,6 @@
 //! Consumer groups. `fixture` has what the tests share.
 
+mod commands;
 mod faults;
 mod fixture;
 mod sdk;
