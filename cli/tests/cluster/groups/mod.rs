@@ -3,4 +3,6 @@
 mod commands;
 mod faults;
 mod fixture;
+mod retention;
 mod sdk;
+mod trace;
