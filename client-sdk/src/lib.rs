@@ -3,12 +3,15 @@
 //! Start with [`Client`], which creates a [`Producer`], a [`Consumer`], a [`GroupConsumer`] or an [`Admin`] handle.
 //!
 //! - [`net`] (feature `net`, on by default): the client, built on tokio and tonic.
+//! - [`dedup`] (feature `net`): skips records that the application has already processed.
 //! - [`core`]: the sans-IO state machines of the producer and of the group consumer.
 
 // Refusals are large (four strings) but rare. Boxing them everywhere would make the code harder to read.
 #![allow(clippy::result_large_err)]
 
 pub mod core;
+#[cfg(feature = "net")]
+pub mod dedup;
 #[cfg(feature = "net")]
 pub mod net;
 

@@ -13,6 +13,7 @@ mod diagnostics;
 mod directory_rebuild;
 mod disk_faults;
 mod end_to_end;
+mod examples;
 mod groups;
 mod idempotency;
 mod metrics;
