@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Publishes and fetches using only the .proto files and grpcio, then checks each node's gRPC services.
+"""Publishes, fetches and consumes in a group using only the .proto files and grpcio, and checks each node's gRPC services.
 
 usage: run.py [--venv DIR] [--topic TOPIC] OBSERVER...
 
 Creates a virtual environment (in DIR if given, else temporary), installs grpcio, its tools, its reflection and
-health clients and protobuf from PyPI, generates the stubs from ../../proto/proto, and runs roundtrip.py and services.py
-against a cluster that is already running.
+health clients and protobuf from PyPI, generates the stubs from ../../proto/proto, and runs roundtrip.py, services.py and
+group_check.py against a cluster that is already running.
 Exit status: 0 all checks passed, 1 a check failed, 2 usage, 3 the environment could not be created.
 """
 import argparse
@@ -52,12 +52,13 @@ def main() -> int:
         try:
             python = environment(args.venv.resolve() if args.venv else pathlib.Path(scratch) / "venv")
             files = sorted(str(path) for path in (PROTOS / "quorate" / "v1").glob("*.proto"))
+            files.append(str(PROTOS / "google" / "rpc" / "status.proto"))
             generate = [python, "-m", "grpc_tools.protoc", f"-I{PROTOS}", f"--python_out={stubs}"]
             subprocess.run([*generate, f"--grpc_python_out={stubs}", *files], check=True)
         except (OSError, subprocess.CalledProcessError) as error:
             print(f"run.py: the environment could not be created: {error}", file=sys.stderr)
             return 3
-        scripts = [[HERE / "roundtrip.py", "--topic", args.topic], [HERE / "services.py"]]
+        scripts = [[HERE / "roundtrip.py", "--topic", args.topic], [HERE / "services.py"], [HERE / "group_check.py"]]
         for script, *options in scripts:
             run = [python, script, "--stubs", stubs, *options, *args.observers]
             status = subprocess.run(run).returncode

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::{cluster, CommandOutput};
+use crate::common::{cluster, quorate, CommandOutput};
 
 #[test]
-fn a_python_client_publishes_retries_fetches_and_uses_reflection() {
+fn a_python_client_publishes_fetches_consumes_in_a_group_and_uses_reflection() {
     let script =
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").join("client-sdk/python/run.py");
     let cluster = cluster();
@@ -23,4 +23,7 @@ fn a_python_client_publishes_retries_fetches_and_uses_reflection() {
         let asked = output.lines().filter(|line| line.starts_with(kind) && line.contains("reflection"));
         assert_eq!(asked.count(), 3, "{output}");
     }
+    // The dead letter that Python built from the documented format is one that the command line understands.
+    let letters = quorate(&cluster, &["dlq", "list", "python", "--output", "json"]).ok().text();
+    assert!(letters.contains("default/python-group") && letters.contains("not an order"), "{letters}");
 }
