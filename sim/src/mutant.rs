@@ -12,6 +12,7 @@ use quorate_consensus::policy::{Policy, Rule};
 
 use crate::checker::delivery::{duplicates, key_outcomes, linearizability, ordering};
 use crate::checker::durability::{acknowledged, corrupt_replicas, expiry, majority};
+use crate::checker::groups::{commits, delivery, fencing, ownership, resets};
 use crate::checker::leadership::{
     fence_window, handoff_target, handoff_timeout, lease_renewals, leases, permits, single_leader,
 };
@@ -178,6 +179,17 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     mutant("corrupt replica keeps serving (B6)", Rule::QuarantineDamaged, Mode::Corruption, &[corrupt_replicas::NAME]),
     mutant("corrupt data is replicated (B6)", Rule::Checksums, Mode::Corruption, &[offsets::NAME]),
+    mutant("a stale member's commit is accepted (G1)", Rule::GroupFencing, Mode::Groups, &[fencing::NAME]),
+    mutant("a commit is answered when it is proposed (G2)", Rule::OffsetsAfterCommit, Mode::Groups, &[commits::NAME]),
+    mutant("the committed offset jumps over gaps (G2)", Rule::OffsetsAckGaps, Mode::Groups, &[delivery::NAME]),
+    mutant("a claim overtakes a reset (G3)", Rule::ResetBeforeClaim, Mode::Groups, &[resets::NAME]),
+    mutant("a silent member is never removed (G5)", Rule::SessionExpiry, Mode::Groups, &[delivery::DRAINS]),
+    mutant(
+        "a partition is granted before its release (G6)",
+        Rule::ReleaseBeforeGrant,
+        Mode::Groups,
+        &[ownership::NAME],
+    ),
 ];
 
 /// Known seeds for the mutants that survive many runs. The search starts there. A stale seed only makes it slower.

@@ -19,8 +19,20 @@ pub const MIN_BATCH_RUNS: u64 = 60;
 pub fn check(now: Instant, coverage: &Coverage, partitions: u32) -> Result<(), Violation> {
     let minimums =
         [("effective faults", 1), ("acknowledged", 100), ("reads served", 20), ("elections", u64::from(partitions))];
+    check_minimums(now, coverage, &minimums)
+}
+
+/// Checks the minimum coverage of one run with consumer groups.
+///
+/// # Errors
+/// A counter is below its minimum.
+pub fn check_consumers(now: Instant, coverage: &Coverage) -> Result<(), Violation> {
+    check_minimums(now, coverage, &[("members joined", 2), ("first deliveries", 50), ("commits", 20)])
+}
+
+fn check_minimums(now: Instant, coverage: &Coverage, minimums: &[(&str, u64)]) -> Result<(), Violation> {
     for (what, min) in minimums {
-        if coverage.get(what) < min {
+        if coverage.get(what) < *min {
             let text = format!("{what}: {}, expected at least {min}", coverage.get(what));
             return Err(Violation::new(NAME, now, text));
         }

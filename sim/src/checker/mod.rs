@@ -4,6 +4,7 @@
 
 pub mod delivery;
 pub mod durability;
+pub mod groups;
 pub mod leadership;
 pub mod liveness;
 pub mod min_coverage;
@@ -86,4 +87,6 @@ pub struct Checkers {
     pub read_history: linearizability::History,
     /// Reported key outcomes.
     pub key_outcomes: key_outcomes::KeyOutcomes,
+    /// Consumer groups.
+    pub groups: groups::GroupCheckers,
 }

@@ -18,6 +18,8 @@ pub enum Host {
     Client,
     /// An application that reads end offsets and looks up keys.
     Reader,
+    /// A member of a consumer group.
+    Member(u64),
 }
 
 impl std::fmt::Display for Host {
@@ -27,6 +29,7 @@ impl std::fmt::Display for Host {
             Self::Observer(id) => write!(f, "obs-{id}"),
             Self::Client => f.write_str("client"),
             Self::Reader => f.write_str("reader"),
+            Self::Member(number) => write!(f, "member-{number}"),
         }
     }
 }

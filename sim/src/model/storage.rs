@@ -190,15 +190,21 @@ fn end_offset(entry: &AppliedEntry) -> Offset {
     entry.batches.last().map_or(Offset::ZERO, |batch| batch.end_offset)
 }
 
-/// Offset and value of each visible record of a stored batch.
+/// A stored batch as a consumer fetches it.
 #[must_use]
-pub fn read(batch: &StoredBatch) -> Vec<(Offset, Bytes)> {
+pub fn view(batch: &StoredBatch) -> StoredBatchView {
     let mut whole = BytesMut::with_capacity(batch.prefix.len() + batch.body.len());
     whole.put_slice(&batch.prefix);
     whole.put_slice(&batch.body);
     let (view, rest) = StoredBatchView::parse(&whole.freeze()).expect("apply writes batches that can be read");
     assert!(rest.is_empty(), "a stored batch is followed by nothing");
-    let records = view.records().expect("apply stores only batches that decode");
+    view
+}
+
+/// Offset and value of each visible record of a stored batch.
+#[must_use]
+pub fn read(batch: &StoredBatch) -> Vec<(Offset, Bytes)> {
+    let records = view(batch).records().expect("apply stores only batches that decode");
     records
         .map(|item| item.map(|(offset, record)| (offset, record.value)))
         .collect::<Result<_, _>>()

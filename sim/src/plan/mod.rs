@@ -7,12 +7,15 @@ mod break_glass;
 mod clock_drift;
 mod clock_jump;
 mod cloned_disk;
+mod consumers;
 mod corruption;
 mod disk_full;
 mod disk_rollback;
 mod failovers;
 mod fault;
 mod generic;
+mod groups;
+mod groups_mixed;
 mod handoff;
 mod joint_consensus;
 mod late_winner;
@@ -38,6 +41,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+pub use consumers::{Consumers, Exit, GroupAction, GroupOperation};
 pub(crate) use failovers::IN_FLIGHT;
 pub use fault::{Fault, JointFailure, Target};
 use quorate_consensus::replica::ObserverLoss;
@@ -104,6 +108,10 @@ pub enum Mode {
     Suspend,
     /// The links of the leader, of a follower or of all nodes become lossy, slow or bandwidth-limited.
     SlowLinks,
+    /// Members of consumer groups and leaders fail, and an operator resets groups.
+    Groups,
+    /// Consumer groups run in the scenario of another mode.
+    GroupsMixed,
     /// Hours without faults. Not part of the rotation; selected by `--quiet`.
     Quiet,
     /// Clocks drift beyond their bound. Invariants that need no clock must still hold.
@@ -114,7 +122,7 @@ type Draw = fn(&mut SimRng) -> Plan;
 
 impl Mode {
     /// All modes that inject faults. The order determines which mode a seed runs.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 30] = [
         Self::Generic,
         Self::VoterRestart,
         Self::PowerLoss,
@@ -143,6 +151,8 @@ impl Mode {
         Self::ClockJump,
         Self::Suspend,
         Self::SlowLinks,
+        Self::Groups,
+        Self::GroupsMixed,
     ];
 
     /// Returns the mode's name, its plan generator and its required coverage.
@@ -181,6 +191,8 @@ impl Mode {
             Self::ClockJump => ("clock-jump", clock_jump::draw, clock_jump::REQUIRED_COVERAGE),
             Self::Suspend => ("suspend", suspend::draw, suspend::REQUIRED_COVERAGE),
             Self::SlowLinks => ("slow-links", slow_links::draw, slow_links::REQUIRED_COVERAGE),
+            Self::Groups => ("groups", groups::draw, groups::REQUIRED_COVERAGE),
+            Self::GroupsMixed => ("groups-mixed", groups_mixed::draw, groups_mixed::REQUIRED_COVERAGE),
             Self::Quiet => ("quiet", |_| quiet::plan(Duration::from_secs(60), quiet::BackgroundLoad::None), &[]),
             Self::ClockDrift => ("clock-drift", clock_drift::draw, clock_drift::REQUIRED_COVERAGE),
         }
@@ -243,6 +255,10 @@ pub struct Plan {
     pub named: bool,
     /// The application's delivery timeout, if not the SDK's default.
     pub delivery_timeout: Option<Duration>,
+    /// The consumer groups, if the run has any.
+    pub consumers: Option<Consumers>,
+    /// The mode from which the faults are taken, if it is not the run's own. Its settings and checks apply too.
+    pub scenario: Option<Mode>,
 }
 
 /// Clock drift within the assumed bound. Real quartz clocks drift by at most 100 ppm.
@@ -295,6 +311,8 @@ impl Plan {
             spare: false,
             named: false,
             delivery_timeout: None,
+            consumers: None,
+            scenario: None,
         }
     }
 }

@@ -86,6 +86,10 @@ impl<P: Policy> World<P> {
                 }
                 self.client_response(NodeId(id), tag, *result, producer);
             }
+            (Message::Join(message), _) => {
+                let Host::Member(host) = a else { return };
+                self.on_join_message(stream, (host, id_of(b)), message);
+            }
             _ => unreachable!("each message type has one direction"),
         }
     }
@@ -114,7 +118,7 @@ impl<P: Policy> World<P> {
         match host {
             Host::Node(id) => self.nodes[&NodeId(id)].process.is_some(),
             Host::Observer(_) => self.observers[&id_of(host)].process.is_some(),
-            Host::Client | Host::Reader => true,
+            Host::Client | Host::Reader | Host::Member(_) => true,
         }
     }
 
@@ -139,6 +143,7 @@ impl<P: Policy> World<P> {
                 self.post_to_node(NodeId(id), NodeEvent::SessionLost(id_of(b)));
             }
             (Host::Client, Host::Node(id)) => self.client_link(NodeId(id), false),
+            (Host::Member(host), b) => self.on_join_stream_broken(stream, (host, id_of(b))),
             _ => {}
         }
     }

@@ -15,6 +15,7 @@ use quorate_proto::ids::{GroupId, Incarnation, NodeId, Offset, PartitionNo, Term
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Receipt;
 
+use super::workload::groups::{ConsumerEvent, JoinMessage};
 use super::workload::key_lookups::KeyRequest;
 use super::workload::named_producer::TakeoverCall;
 use super::World;
@@ -39,6 +40,8 @@ pub(crate) enum Message {
     /// A takeover request of the named producer, with its request ID.
     Takeover(u64, Box<TakeoverCall>),
     TakeoverResponse(u64, Box<Result<TakeoverResponse, Refusal>>),
+    /// A message between a member of a consumer group and an observer.
+    Join(JoinMessage),
 }
 
 /// A batch in flight to a node. Only the producer that sent it gets the response: 0 is the main producer, and n is the
@@ -127,6 +130,7 @@ pub(crate) enum Event {
     Launch(u64),
     /// A takeover request times out: start number, partition and request ID.
     TakeoverTimeout(u64, PartitionNo, u64),
+    Consumer(ConsumerEvent),
 }
 
 impl<P: Policy> World<P> {
@@ -177,6 +181,7 @@ impl<P: Policy> World<P> {
             Event::Replay => self.replay(),
             Event::Launch(start) => self.launch(start),
             Event::TakeoverTimeout(start, partition, number) => self.retry_takeover(start, partition, number),
+            Event::Consumer(event) => self.on_consumer_event(event),
         }
     }
 }

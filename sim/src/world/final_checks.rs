@@ -39,6 +39,7 @@ impl<P: Policy> World<P> {
             || !self.key_requests.all_resolved()
             || self.is_starting()
             || self.healed.is_none()
+            || !self.groups_are_drained()
         {
             self.settled = None;
             return false;
@@ -69,6 +70,7 @@ impl<P: Policy> World<P> {
         self.check_resolved();
         self.check_caught_up();
         self.check_members();
+        self.check_consumers();
         let result = match self.mode {
             Mode::Quiet => false_failovers::check(self.now, &self.coverage, PARTITIONS, OBSERVERS.len() as u64),
             _ => min_coverage::check(self.now, &self.coverage, PARTITIONS),

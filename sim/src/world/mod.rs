@@ -3,7 +3,7 @@
 //!
 //! - `event`, `event_queue`: scheduling and dispatch.
 //! - `node`, `observer`, `connections`: the shells of the servers and the streams between them.
-//! - `workload`: the applications that publish, read and look up keys.
+//! - `workload`: the applications that publish, consume, read and look up keys.
 //! - `faults`: fault injection and the simulated operator.
 //! - `final_checks`: the invariants that are checked when the run ends.
 
@@ -69,7 +69,9 @@ pub struct RunResult {
 /// The state of one run.
 #[derive(Debug)]
 pub struct World<P: Policy> {
+    /// The mode whose settings and checks apply. It differs from `requested` if the plan has another scenario.
     pub(crate) mode: Mode,
+    requested: Mode,
     pub(crate) plan: Plan,
     pub(crate) now: Instant,
     pub(crate) rng: SimRng,
@@ -96,6 +98,8 @@ pub struct World<P: Policy> {
     pub(crate) clocks: faults::clocks::Clocks,
     /// Startup state of the application with a named producer.
     pub(crate) application: workload::named_producer::Application,
+    /// The members of the consumer groups.
+    pub(crate) consumers: workload::groups::GroupWorkload,
     /// Node of each replica.
     pub(crate) members: BTreeMap<ReplicaId, NodeId>,
     /// Replica that each node hosts of each group.
@@ -165,7 +169,8 @@ impl<P: Policy> World<P> {
         Self::with(seed, Mode::Failovers, plan, rng, lines)
     }
 
-    fn with(seed: u64, mode: Mode, plan: Plan, mut rng: SimRng, lines: TraceMode) -> Self {
+    fn with(seed: u64, requested: Mode, plan: Plan, mut rng: SimRng, lines: TraceMode) -> Self {
+        let mode = plan.scenario.unwrap_or(requested);
         let drift = plan.drift_ppm;
         let mut clock = || {
             let rate = i64::try_from(rng.between(0, 2 * drift.unsigned_abs())).expect("small") - drift;
@@ -183,6 +188,7 @@ impl<P: Policy> World<P> {
         }
         let mut world = Self {
             mode,
+            requested,
             plan,
             now: Instant::default(),
             rng,
@@ -203,6 +209,7 @@ impl<P: Policy> World<P> {
             key_requests: workload::key_lookups::KeyRequests::default(),
             clocks: faults::clocks::Clocks::default(),
             application: workload::named_producer::Application::default(),
+            consumers: workload::groups::GroupWorkload::default(),
             members: BTreeMap::new(),
             hosted: BTreeMap::new(),
             groups: Vec::new(),
@@ -258,6 +265,10 @@ impl<P: Policy> World<P> {
             self.after(Duration::from_millis(2_500), Event::Replay);
             self.after(Duration::from_millis(1_800), Event::LookUpKey);
         }
+        if let Some(scenario) = self.plan.scenario {
+            self.log(format_args!("the scenario is {scenario}"));
+        }
+        self.set_up_consumers();
         for (at, fault) in self.plan.faults.clone() {
             self.at(at, Event::Fault(fault));
         }
@@ -279,7 +290,7 @@ impl<P: Policy> World<P> {
         self.finish();
         RunResult {
             seed: self.seed,
-            mode: self.mode,
+            mode: self.requested,
             violation: self.violation,
             coverage: self.coverage,
             digest: self.trace.digest(),

@@ -37,7 +37,7 @@ pub(crate) fn host(id: NodeId) -> Host {
 pub(crate) fn id_of(host: Host) -> NodeId {
     match host {
         Host::Observer(id) | Host::Node(id) => NodeId(id),
-        Host::Client | Host::Reader => NodeId::ZERO,
+        Host::Client | Host::Reader | Host::Member(_) => NodeId::ZERO,
     }
 }
 
@@ -191,6 +191,7 @@ impl<P: Policy> World<P> {
         let groups = directory.topic_by_name(TOPIC).map(|topic| topic.groups.clone()).unwrap_or_default();
         self.learn_groups(&groups);
         self.check(result);
+        self.check_group_directory(id);
     }
 
     fn check_lease_responses(&mut self, id: NodeId, session: Ticket, message: &SessionDown) {
@@ -347,7 +348,8 @@ impl<P: Policy> World<P> {
             }
             ObserverEffect::SaveSteadyTime(time) => self.observer_mut(id).steady_time = Some(time),
             ObserverEffect::Note(_) | ObserverEffect::Ballast(_) => {}
-            ObserverEffect::Member { .. } | ObserverEffect::GroupEvent(_) => {}
+            ObserverEffect::Member { stream, response } => self.send_join_response(stream, response),
+            ObserverEffect::GroupEvent(event) => self.on_group_event(id, &event),
             ObserverEffect::RejoinStatus { integrity: memory, text } => {
                 self.log(format_args!("observer-{}: {text}", id.0));
                 if memory == LogIntegrity::Intact {

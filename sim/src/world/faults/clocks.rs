@@ -101,6 +101,7 @@ impl<P: Policy> World<P> {
             self.resume(host);
         }
         self.client_wake();
+        self.suspend_members(duration);
     }
 
     /// Checks that a key or record was allowed to expire.

@@ -9,6 +9,7 @@ use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{Incarnation, NodeId, PartitionNo};
 
 use crate::checker::liveness::slow_links;
+use crate::hosts::MEMBER_HOSTS;
 use crate::model::data_node::DataNode;
 use crate::model::disk::FreeSpace;
 use crate::model::network::{Host, Impairment, LinkConditions};
@@ -66,7 +67,7 @@ impl<P: Policy> World<P> {
                     self.observer_crash(id_of(host));
                     self.after(down, Event::Start(host));
                 }
-                Host::Client | Host::Reader => {}
+                Host::Client | Host::Reader | Host::Member(_) => {}
             },
             Fault::PowerCut { down } => {
                 self.coverage.count("power cuts");
@@ -225,7 +226,7 @@ impl<P: Policy> World<P> {
                 self.observer_mut(id_of(host)).disk.free = free;
                 self.post_to_observer(id_of(host), ObserverEvent::DiskSpaceMeasured(free.measured()));
             }
-            Host::Client | Host::Reader => {}
+            Host::Client | Host::Reader | Host::Member(_) => {}
         }
     }
 
@@ -259,7 +260,7 @@ impl<P: Policy> World<P> {
                 self.coverage.count("effective faults");
                 self.at(until, Event::Resume(host));
             }
-            Host::Client | Host::Reader => {}
+            Host::Client | Host::Reader | Host::Member(_) => {}
         }
     }
 
@@ -282,7 +283,7 @@ impl<P: Policy> World<P> {
         match host {
             Host::Node(id) => self.post_to_node(NodeId(id), NodeEvent::Tick),
             Host::Observer(_) => self.observer_tick(id_of(host)),
-            Host::Client | Host::Reader => {}
+            Host::Client | Host::Reader | Host::Member(_) => {}
         }
     }
 
@@ -300,7 +301,7 @@ impl<P: Policy> World<P> {
         self.net.heal(from, to);
     }
 
-    fn isolate(&mut self, target: Target, duration: Duration) {
+    pub(crate) fn isolate(&mut self, target: Target, duration: Duration) {
         let host = self.resolve_target(target);
         for other in all_hosts(self.data_nodes()) {
             self.cut(host, other, Some(duration));
@@ -338,7 +339,7 @@ impl<P: Policy> World<P> {
         match host {
             Host::Node(id) => self.node_start(NodeId(id)),
             Host::Observer(_) => self.observer_start(id_of(host)),
-            Host::Client | Host::Reader => {}
+            Host::Client | Host::Reader | Host::Member(_) => {}
         }
     }
 
@@ -379,5 +380,6 @@ impl<P: Policy> World<P> {
 
 fn all_hosts(nodes: &'static [NodeId]) -> impl Iterator<Item = Host> {
     let nodes = nodes.iter().map(|node| Host::Node(node.0));
-    nodes.chain(OBSERVERS.map(observer_host)).chain([Host::Client, Host::Reader])
+    let members = MEMBER_HOSTS.map(|(number, _)| Host::Member(number));
+    nodes.chain(OBSERVERS.map(observer_host)).chain([Host::Client, Host::Reader]).chain(members)
 }

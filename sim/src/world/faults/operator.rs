@@ -45,6 +45,7 @@ impl<P: Policy> World<P> {
         // The observers start a new log, so reset the checkers that track it.
         self.checkers.directory = Default::default();
         self.checkers.renewals = Default::default();
+        self.checkers.groups.on_directory_lost();
         self.operator = Some(Operator { plan: None, rebuild_pending: true });
         self.after(down, Event::OperatorStep);
     }

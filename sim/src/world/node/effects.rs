@@ -57,7 +57,7 @@ impl<P: Policy> World<P> {
             NodeEffect::PublishAnswer { ticket, result } => self.on_publish_response(id, ticket, result),
             NodeEffect::EndOffsetAnswer { ticket, result } => self.send_read_response(id, ticket, result),
             NodeEffect::KeyAnswer { ticket, result } => self.send_key_response(id, ticket, result),
-            NodeEffect::OffsetsAnswer { .. } => {}
+            NodeEffect::OffsetsAnswer { ticket, result } => self.on_offsets_answer(id, ticket, result),
             NodeEffect::ProducerAnswer { ticket, result } => self.on_describe_producer_response(id, ticket, result),
             NodeEffect::Peers(_) => {}
             NodeEffect::StoreDirectory(directory) => self.node_mut(id).directory = directory,
@@ -199,6 +199,7 @@ impl<P: Policy> World<P> {
             self.check_log_time(group, entry.index, entry.log_time);
         }
         self.node_mut(id).segments.entry(group).or_default().append(entries);
+        self.wake_fetches(id, group);
     }
 
     fn term_of(&self, id: NodeId, group: GroupId) -> Term {

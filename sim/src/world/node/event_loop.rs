@@ -183,6 +183,11 @@ impl<P: Policy> World<P> {
                         self.check_unfenced(id, group, clock, later);
                     }
                 }
+                NodeEffect::OffsetsAnswer { ticket, result: Ok(_) } => {
+                    if let Some(group) = self.polled_partition(id, *ticket) {
+                        self.check_unfenced(id, group, clock, later);
+                    }
+                }
                 NodeEffect::PublishAnswer { ticket, result: Ok(_) } => {
                     if let EventKind::Publish(group, published) = event_kind {
                         if published == *ticket {
@@ -196,6 +201,7 @@ impl<P: Policy> World<P> {
             }
         }
         self.check_fence_windows(id, clock);
+        self.check_offset_stores(id);
     }
 
     /// Checks that a response came from an unfenced leader. `later` holds the event's effects from the response on,

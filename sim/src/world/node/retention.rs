@@ -20,13 +20,15 @@ const FAILOVER_RETENTION_BYTES: u64 = 256 << 10;
 const FAILOVER_KEYS: u32 = 4_000;
 /// Number of newest keys that are kept regardless of age, in runs with clock jumps or suspends.
 const FEW_KEYS: u32 = 40;
+/// Size of the delivery history in runs with consumers. It is small, so that events are evicted.
+const TRACE_BYTES: u64 = 1_024;
 const HALF_A_DAY: Duration = Duration::from_secs(12 * 3_600);
 
 impl<P: Policy> World<P> {
     /// Returns the retention settings of the run's topic.
     pub(crate) fn retention(&self) -> Retention {
-        match self.mode {
-            Mode::Generic => {
+        let limits = match self.mode {
+            Mode::Generic | Mode::Groups => {
                 Retention { bytes: Some(GENERIC_RETENTION_BYTES), keys: Some(GENERIC_KEYS), ..Retention::default() }
             }
             Mode::Failovers => {
@@ -36,7 +38,9 @@ impl<P: Policy> World<P> {
                 Retention { age: Some(HALF_A_DAY), keys: Some(FEW_KEYS), ..Retention::default() }
             }
             _ => Retention::default(),
-        }
+        };
+        let Some(consumers) = &self.plan.consumers else { return limits };
+        Retention { until_consumed: consumers.until_consumed, trace_bytes: Some(TRACE_BYTES), ..limits }
     }
 
     /// Deletes the segments that the durable checkpoint no longer needs. A newer checkpoint may not be in the log yet.

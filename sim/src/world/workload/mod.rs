@@ -1,5 +1,7 @@
-//! The applications that use the cluster: they publish, resume a named producer, look up keys and read end offsets.
+//! The applications that use the cluster: they publish, resume a named producer, look up keys, read end offsets and
+//! consume in groups.
 
+pub(super) mod groups;
 pub(super) mod key_lookups;
 pub(super) mod named_producer;
 mod publisher;

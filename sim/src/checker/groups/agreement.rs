@@ -1,0 +1,42 @@
+//! Invariant: replicas at the same applied index have the same state of consumer groups, including the delivery history,
+//! also after a restart or a snapshot (protocol G2).
+
+use std::collections::BTreeMap;
+
+use quorate_consensus::partition::OffsetStore;
+use quorate_proto::ids::{GroupId, LogIndex, NodeId};
+
+use crate::checker::Violation;
+use crate::time::Instant;
+
+/// Checker name in violation reports.
+pub const NAME: &str = "replicas agree on groups";
+
+/// The offset store by applied index.
+#[derive(Debug, Default)]
+pub struct Stores {
+    seen: BTreeMap<GroupId, BTreeMap<LogIndex, (OffsetStore, NodeId)>>,
+}
+
+impl Stores {
+    /// Records a replica's store. Returns true if no replica has been seen at this index or a later one.
+    ///
+    /// # Errors
+    /// Another replica had a different store at that index.
+    pub fn at(
+        &mut self,
+        now: Instant,
+        partition: GroupId,
+        node: NodeId,
+        index: LogIndex,
+        store: &OffsetStore,
+    ) -> Result<bool, Violation> {
+        let seen = self.seen.entry(partition).or_default();
+        let is_newest = seen.last_key_value().is_none_or(|(newest, _)| *newest < index);
+        let (first, by) = seen.entry(index).or_insert_with(|| (store.clone(), node));
+        if first == store {
+            return Ok(is_newest);
+        }
+        Err(Violation::new(NAME, now, format!("{partition} {index}: {node} has {store:?}, and {by} had {first:?}")))
+    }
+}
