@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 12] = [
+const FILES: &[&str] = &[
     "quorate/v1/common.proto",
     "quorate/v1/log.proto",
     "quorate/v1/directory.proto",
@@ -13,6 +13,7 @@ const FILES: [&str; 12] = [
     "quorate/v1/offsets.proto",
     "quorate/v1/security.proto",
     "quorate/internal/v1/access.proto",
+    "quorate/internal/v1/groups.proto",
     "quorate/internal/v1/offsets.proto",
     "quorate/internal/v1/peer.proto",
     "quorate/internal/v1/session.proto",
