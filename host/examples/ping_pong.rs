@@ -40,7 +40,7 @@ fn node(id: u64) -> Result<Node, Box<dyn Error>> {
     let config = TransportConfig::new(ClusterId(1), NodeId(id), Incarnation(1));
     let (post, mailbox) = mailbox(1_000);
     let sink: Arc<dyn PeerSink> = Arc::new(Inbox(post));
-    let (address, incoming) = listen::incoming(listen::Purpose::Peers, "127.0.0.1:0".parse()?)?;
+    let (address, incoming) = listen::incoming(listen::Purpose::Peers, "127.0.0.1:0".parse()?, None)?;
     let service = peer_server(&config, Arc::clone(&sink), Arc::new(InMemorySnapshots));
     tokio::spawn(server().serve_with_incoming(service, incoming));
     Ok(Node { transport: Transport::new(config, sink), mailbox, address: address.to_string() })

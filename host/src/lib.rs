@@ -2,7 +2,7 @@
 //! and reports the results. It knows Raft groups, but not partitions or the directory.
 //!
 //! - [`wal`]: the write-ahead log, with group commit and disk-fault handling (protocol W1, B1, B3, B4).
-//! - [`net`]: the only place where TCP connections are accepted and dialled.
+//! - [`net`]: the only place where TCP connections are accepted and dialled, with or without TLS.
 //! - [`transport`]: Raft messages and snapshots between peers.
 //! - [`event_loop`]: the bounded mailbox and the loop that drives a core.
 //! - [`clock`]: `CLOCK_BOOTTIME` behind a trait, and the boot ID.
@@ -29,3 +29,4 @@ pub mod wal;
 pub mod write_back;
 
 pub use net::accept as listen;
+pub use quorate_tls as tls;

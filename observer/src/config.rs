@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use quorate_consensus::space::DiskThresholds;
 use quorate_consensus::timing::Timing;
+use quorate_host::config::{LoadedTls, TlsSettings};
 use quorate_host::space::Disks;
+use quorate_host::tls::Identity;
 use quorate_proto::address::check_address;
 use quorate_proto::ids::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -58,6 +60,8 @@ pub struct ObserverConfig {
     pub observers: Vec<Member>,
     /// Allows listen addresses outside loopback, although their traffic is not encrypted.
     pub allow_plaintext: bool,
+    /// The certificate, key and CA bundle. Setting them turns on TLS, authentication and ACLs.
+    pub tls: TlsSettings,
     /// The log file. If unset, logs go to standard error.
     pub log_file: Option<PathBuf>,
     /// The log filter, in the syntax of `RUST_LOG`.
@@ -97,6 +101,7 @@ impl Default for ObserverConfig {
             metrics_listen: None,
             observers: Vec::new(),
             allow_plaintext: false,
+            tls: TlsSettings::default(),
             log_file: None,
             log_filter: String::from("info"),
             snapshot_entries: quorate_consensus::observer::SNAPSHOT_ENTRIES,
@@ -145,12 +150,8 @@ impl ObserverConfig {
                 errors.extend(check_address(address).err().map(|fault| format!("observers.{name} {fault}")));
             }
         }
-        for (name, address) in [("listen", self.listen), ("peer_listen", self.peer_listen)] {
-            if !address.ip().is_loopback() && !self.allow_plaintext {
-                errors
-                    .push(format!("{name} {address} is outside loopback and unencrypted: set allow_plaintext = true"));
-            }
-        }
+        let listeners = [("listen", self.listen), ("peer_listen", self.peer_listen)];
+        errors.extend(self.tls.validate(listeners, self.allow_plaintext));
         if self.listen.port() != 0 && self.listen == self.peer_listen {
             errors.push(format!("listen and peer_listen are both {}", self.listen));
         }
@@ -171,6 +172,16 @@ impl ObserverConfig {
         } else {
             Err(ObserverError::Config(errors.join("; ")))
         }
+    }
+
+    /// Loads the files of `[tls]`, and starts to follow their changes.
+    ///
+    /// # Errors
+    /// A file is invalid, or the certificate does not belong to this observer.
+    pub fn load_tls(&self) -> Result<LoadedTls, ObserverError> {
+        let own = self.observers.iter().filter(|member| member.id == self.node_id);
+        let advertised: Vec<_> = own.flat_map(|member| [member.address.clone(), member.peer_address.clone()]).collect();
+        self.tls.load(Identity::observer(self.cluster(), self.node()), &advertised).map_err(ObserverError::Config)
     }
 
     /// The cluster's ID, or `NONE` if `cluster_id` is invalid. [`Self::validate`] rejects that case.

@@ -7,7 +7,9 @@ use std::time::Duration;
 use quorate_consensus::node::NodeLimits;
 use quorate_consensus::space::DiskThresholds;
 use quorate_consensus::timing::Timing;
+use quorate_host::config::{LoadedTls, TlsSettings};
 use quorate_host::space::Disks;
+use quorate_host::tls::Identity;
 use quorate_proto::address::check_address;
 use quorate_proto::ids::{ClusterId, NodeId};
 use quorate_proto::limits::IN_MEMORY_KEY_WINDOWS;
@@ -98,6 +100,8 @@ pub struct ServerConfig {
     pub observers: Vec<ObserverAddress>,
     /// Allows unencrypted listeners on addresses other than loopback.
     pub allow_plaintext: bool,
+    /// The certificate, key and CA bundle. Setting them turns on TLS, authentication and ACLs.
+    pub tls: TlsSettings,
     /// The file to append logs to. Unset = standard error.
     pub log_file: Option<PathBuf>,
     /// The log filter, in the syntax of `RUST_LOG`.
@@ -192,6 +196,7 @@ impl Default for ServerConfig {
             reads: ReadMode::ReadIndex,
             observers: Vec::new(),
             allow_plaintext: false,
+            tls: TlsSettings::default(),
             log_file: None,
             log_filter: String::from("info"),
             die_with_parent: false,
@@ -260,12 +265,8 @@ impl ServerConfig {
         for (name, address) in advertised.chain(self.observers.iter().map(|o| ("observers.address", &o.address))) {
             errors.extend(check_address(address).err().map(|fault| format!("{name} {fault}")));
         }
-        for (name, address) in [("listen", self.listen), ("peer_listen", self.peer_listen)] {
-            if !address.ip().is_loopback() && !self.allow_plaintext {
-                errors
-                    .push(format!("{name} {address} is outside loopback and unencrypted: set allow_plaintext = true"));
-            }
-        }
+        let listeners = [("listen", self.listen), ("peer_listen", self.peer_listen)];
+        errors.extend(self.tls.validate(listeners, self.allow_plaintext));
         for (name, address, advertised_as) in
             [("advertise", self.listen, &self.advertise), ("peer_advertise", self.peer_listen, &self.peer_advertise)]
         {
@@ -310,6 +311,15 @@ impl ServerConfig {
         } else {
             Err(ServerError::Config(errors.join("; ")))
         }
+    }
+
+    /// Loads the files of `[tls]`, and starts to follow their changes.
+    ///
+    /// # Errors
+    /// A file is invalid, or the certificate does not belong to this node.
+    pub fn load_tls(&self) -> Result<LoadedTls, ServerError> {
+        let advertised = [self.client_address(), self.peer_address()];
+        self.tls.load(Identity::node(self.cluster(), self.node()), &advertised).map_err(ServerError::Config)
     }
 
     /// The protocol's timeouts and intervals.

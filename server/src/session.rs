@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_host::net::dial;
+use quorate_host::tls::NodeTls;
 use quorate_proto::control::SessionDown;
 use quorate_proto::ids::NodeId;
 use quorate_proto::internal;
@@ -42,11 +43,11 @@ pub enum SessionEvent {
 }
 
 /// Keeps a session open with one observer, and reconnects with backoff. Never returns.
-pub async fn maintain(observer: NodeId, address: String, on_event: impl Fn(SessionEvent)) {
+pub async fn maintain(observer: NodeId, address: String, tls: Option<NodeTls>, on_event: impl Fn(SessionEvent)) {
     let mut delay = MIN_RECONNECT_DELAY;
     loop {
         let started_at = Instant::now();
-        match run_session(observer, &address, &on_event).await {
+        match run_session(observer, &address, tls.as_ref(), &on_event).await {
             // A session that ends at once was refused. That does not change within milliseconds, so keep backing off.
             Ok(()) if started_at.elapsed() < MAX_RECONNECT_DELAY => {}
             Ok(()) => {
@@ -61,8 +62,13 @@ pub async fn maintain(observer: NodeId, address: String, on_event: impl Fn(Sessi
 }
 
 /// Runs one session until it ends. Returns an error if it never opened.
-async fn run_session(observer: NodeId, address: &str, on_event: &impl Fn(SessionEvent)) -> Result<(), String> {
-    let channel = dial::observer(address).await.map_err(|e| e.to_string())?;
+async fn run_session(
+    observer: NodeId,
+    address: &str,
+    tls: Option<&NodeTls>,
+    on_event: &impl Fn(SessionEvent),
+) -> Result<(), String> {
+    let channel = dial::observer(address, observer, tls).await.map_err(|e| e.to_string())?;
     let (queue, outgoing) = mpsc::channel(QUEUE_LEN);
     // Report the session before the call returns, because the observer may wait for the core's hello before it
     // responds.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::pki_types::UnixTime;
@@ -88,10 +88,26 @@ impl NodeTls {
     /// A file is unreadable or malformed, or the key does not belong to the certificate. Or the certificate does not
     /// have `identity`, is not valid now, does not chain to the bundle, or lacks server or client usage.
     pub fn load(files: &TlsFiles, identity: Identity) -> Result<Self, TlsError> {
+        Self::load_advertised(files, identity, &[])
+    }
+
+    /// Like [`Self::load`]. A later certificate must also cover each of `addresses` that the first one covers.
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub fn load_advertised(files: &TlsFiles, identity: Identity, addresses: &[String]) -> Result<Self, TlsError> {
         let paths = [&files.cert_file, &files.key_file, &files.ca_file].map(PathBuf::clone).to_vec();
-        let expected = identity.clone();
-        let loaded = Reloading::watch(paths, move |files| Loaded::new(&files[0], &files[1], &files[2], &expected))?;
-        Ok(Self { identity, loaded })
+        let (expected, addresses, covered) = (identity.clone(), addresses.to_vec(), OnceLock::<Vec<String>>::new());
+        let build = move |files: &[Pem]| {
+            let loaded = Loaded::new(&files[0], &files[1], &files[2], &expected)?;
+            let covers = |address: &&String| loaded.certificate.covers(address);
+            let required = covered.get_or_init(|| addresses.iter().filter(covers).cloned().collect());
+            match required.iter().find(|address| !covers(address)) {
+                Some(lost) => Err(files[0].error(format!("the certificate does not cover the host of {lost}"))),
+                None => Ok(loaded),
+            }
+        };
+        Ok(Self { identity, loaded: Reloading::watch(paths, build)? })
     }
 
     /// The identity of this process. It never changes.

@@ -251,6 +251,16 @@ async fn the_ca_is_rotated_through_a_bundle_and_a_broken_file_changes_nothing() 
     }
 }
 
+#[test]
+fn a_renewed_certificate_must_keep_the_advertised_hosts() {
+    let ca = authority();
+    let (_folder, files) = write(&ca, &issue(&ca, &node(1)));
+    let server = NodeTls::load_advertised(&files, node(1), &["uncovered:1".into(), ADDRESS.into()]).unwrap();
+    ca.issue(&node(1), &["db".into()], HOUR).unwrap().write(&files.cert_file, &files.key_file).unwrap();
+    wait_until(|| server.status().reload_failure.is_some_and(|error| error.to_string().contains(ADDRESS)));
+    assert!(server.status().certificate.covers(ADDRESS));
+}
+
 #[tokio::test]
 #[ignore = "long: needs openssl"]
 async fn an_rsa_root_and_an_intermediate_from_openssl_can_issue() {

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand, ValueEnum};
-use quorate_host::config::Setting;
+use quorate_host::config::{LoadedTls, Setting};
 use serde_json::{json, Value};
 
-use crate::support::error::{CliError, Exit};
+use crate::support::error::{print_stderr, CliError, Exit};
 use crate::support::output::Output;
 use crate::support::process_config::{config_error, flags, ProcessArgs};
 
@@ -35,14 +35,15 @@ enum ProcessKind {
 
 pub fn run(command: &ConfigCommand, output: &Output) -> Result<ExitCode, CliError> {
     let (ConfigCommand::Show(args) | ConfigCommand::Lint(args)) = command;
-    let (settings, faults) = load(args)?;
+    let (settings, checked) = load(args)?;
     match command {
         ConfigCommand::Show(_) => show(&settings, output),
         ConfigCommand::Lint(_) => {}
     }
-    match faults {
-        Some(text) => Err(CliError::usage(text)),
-        None => {
+    match checked {
+        Err(text) => Err(CliError::usage(text)),
+        Ok(LoadedTls { warnings, .. }) => {
+            warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
             if matches!(command, ConfigCommand::Lint(_)) && !output.quiet && !output.json {
                 output.line("the configuration is valid");
             }
@@ -51,18 +52,20 @@ pub fn run(command: &ConfigCommand, output: &Output) -> Result<ExitCode, CliErro
     }
 }
 
-/// Returns the effective settings, and the validation error if there is one.
-fn load(args: &ConfigArgs) -> Result<(Vec<Setting>, Option<String>), CliError> {
+/// Returns the effective settings, and the result of validating them and the TLS files.
+fn load(args: &ConfigArgs) -> Result<(Vec<Setting>, Result<LoadedTls, String>), CliError> {
     let flags = flags(&args.process.set)?;
     let file = args.process.config.as_deref();
     match args.kind {
         ProcessKind::Server => {
             let loaded = crate::commands::server::effective(file, &flags).map_err(config_error)?;
-            Ok((loaded.settings, loaded.value.validate().err().map(|e| e.to_string())))
+            let checked = loaded.value.validate().and_then(|()| loaded.value.load_tls());
+            Ok((loaded.settings, checked.map_err(|e| e.to_string())))
         }
         ProcessKind::Observer => {
             let loaded = crate::commands::observer::effective(file, &flags).map_err(config_error)?;
-            Ok((loaded.settings, loaded.value.validate().err().map(|e| e.to_string())))
+            let checked = loaded.value.validate().and_then(|()| loaded.value.load_tls());
+            Ok((loaded.settings, checked.map_err(|e| e.to_string())))
         }
     }
 }

@@ -11,7 +11,16 @@ use crate::support::error::{print_stderr, CliError};
 use crate::support::process_config::{config_error, flags, layers, ProcessArgs};
 
 /// Keys that have no default.
-pub const OPTIONAL: &[&str] = &["wal_dir", "advertise", "peer_advertise", "metrics_listen", "log_file"];
+pub const OPTIONAL: &[&str] = &[
+    "tls.cert_file",
+    "tls.key_file",
+    "tls.ca_file",
+    "wal_dir",
+    "advertise",
+    "peer_advertise",
+    "metrics_listen",
+    "log_file",
+];
 
 pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
     let flags = flags(&args.set)?;

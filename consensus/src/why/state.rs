@@ -160,11 +160,13 @@ pub enum Runbook {
     SlowLinks,
     /// A node has reached its limit on client connections.
     ConnectionLimit,
+    /// A certificate is about to expire, or its files are broken.
+    Certificates,
 }
 
 impl Runbook {
     /// Every runbook.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::NoLeader,
         Self::ObserversLost,
         Self::ReplicaSuspect,
@@ -180,6 +182,7 @@ impl Runbook {
         Self::ObserversRebuild,
         Self::SlowLinks,
         Self::ConnectionLimit,
+        Self::Certificates,
     ];
 
     /// The file's path from the root of the repository.
@@ -201,6 +204,7 @@ impl Runbook {
             Self::ObserversRebuild => "docs/runbooks/observers-rebuild.md",
             Self::SlowLinks => "docs/runbooks/slow-links.md",
             Self::ConnectionLimit => "docs/runbooks/connection-limit.md",
+            Self::Certificates => "docs/runbooks/certificates.md",
         }
     }
 }

@@ -59,7 +59,10 @@ fn overrides(layers: &Layers<'_>, defaults: &Defaults) -> Result<Vec<(String, Va
     };
     let mut all = Vec::new();
     if let Some(path) = layers.file {
-        all.extend(flatten(read(path)?).into_iter().map(|(key, value)| (key, value, Source::File(path.to_owned()))));
+        for (key, value) in flatten(read(path)?) {
+            let value = relative_to(path, &key, value);
+            all.push((key, value, Source::File(path.to_owned())));
+        }
     }
     let variables: BTreeMap<String, &String> =
         defaults.keys().map(|key| (key.replace(['.', '-'], "_").to_uppercase(), key)).collect();
@@ -76,6 +79,16 @@ fn overrides(layers: &Layers<'_>, defaults: &Defaults) -> Result<Vec<(String, Va
         all.push(from_text(key, text, Source::Flag(format!("--set {key}"))));
     }
     Ok(all)
+}
+
+/// Resolves a path such as `tls.ca_file` against the folder of the configuration file. Other values are unchanged.
+fn relative_to(file: &Path, key: &str, value: Value) -> Value {
+    match (value.as_str(), file.parent()) {
+        (Some(path), Some(folder)) if key.contains('.') && key.ends_with("_file") => {
+            folder.join(path).to_string_lossy().into_owned().into()
+        }
+        _ => value,
+    }
 }
 
 fn read(path: &Path) -> Result<Table, ConfigError> {

@@ -5,14 +5,18 @@
 //!
 //! An unknown key is an error that suggests the nearest valid key. An unknown environment variable is an error only if
 //! it looks like a misspelled key, because Kubernetes injects unrelated variables with the same prefix.
+//!
+//! In the file, a key within a table that ends in `_file`, such as `tls.ca_file`, is relative to that file.
 
 mod load;
+mod tls;
 
 use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 pub use load::load;
+pub use tls::{LoadedTls, TlsSettings};
 
 /// Prefix of environment variables that set configuration keys.
 pub const ENV_PREFIX: &str = "QUORATE_";

@@ -1,7 +1,8 @@
 //! Opens every outgoing connection between cluster processes.
 //!
 //! All connections use `TCP_NODELAY` and HTTP/2 keep-alive, so a half-open one is detected within 1.5 s. Callers
-//! reconnect with their own backoff.
+//! reconnect with their own backoff. With TLS, the server's certificate must cover the host and have the expected
+//! identity.
 
 use std::convert::identity;
 use std::error::Error;
@@ -9,11 +10,14 @@ use std::io;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use quorate_proto::ids::NodeId;
+use quorate_tls::{ClientStream, Identity, NodeTls};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::ack_gate::AckGate;
+use super::failure_log;
 
 /// An idle connection is pinged after this time.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_millis(500);
@@ -36,35 +40,41 @@ impl From<tonic::transport::Error> for DialError {
     }
 }
 
-/// Connects to the peer listener at `address` (`host:port`), for Raft messages or a snapshot.
+/// Connects to the peer listener of the peer `id` at `address` (`host:port`), for Raft messages or a snapshot.
 ///
 /// # Errors
-/// The address is invalid or does not resolve, or no connection is established within `timeout`.
-pub async fn peer(address: &str, timeout: Duration) -> Result<Channel, DialError> {
+/// The address is invalid or does not resolve, or the TCP or the TLS handshake fails or exceeds `timeout`.
+pub async fn peer(address: &str, id: NodeId, tls: Option<&NodeTls>, timeout: Duration) -> Result<Channel, DialError> {
     let endpoint =
-        endpoint(address)?.initial_stream_window_size(PEER_WINDOW).initial_connection_window_size(PEER_WINDOW);
-    connect(endpoint, address, timeout, AckGate::new).await
+        endpoint(address, tls)?.initial_stream_window_size(PEER_WINDOW).initial_connection_window_size(PEER_WINDOW);
+    let tls = tls.map(|tls| (tls.clone(), tls.identity().peer(id)));
+    connect(endpoint, address, tls, timeout, AckGate::new).await
 }
 
-/// Connects a data node or its supervisor to the observer at `address` (`host:port`).
+/// Connects a data node or its supervisor to the observer `id` at `address` (`host:port`).
 ///
 /// # Errors
-/// The address is invalid or does not resolve, or no connection is established within 1 s.
-pub async fn observer(address: &str) -> Result<Channel, DialError> {
-    connect(endpoint(address)?, address, OBSERVER_CONNECT_TIMEOUT, identity).await
+/// The address is invalid or does not resolve, or the TCP or the TLS handshake fails or exceeds 1 s.
+pub async fn observer(address: &str, id: NodeId, tls: Option<&NodeTls>) -> Result<Channel, DialError> {
+    let endpoint = endpoint(address, tls)?;
+    let tls = tls.map(|tls| (tls.clone(), Identity::observer(tls.identity().cluster, id)));
+    connect(endpoint, address, tls, OBSERVER_CONNECT_TIMEOUT, identity).await
 }
 
-fn endpoint(address: &str) -> Result<Endpoint, DialError> {
-    Ok(Endpoint::from_shared(format!("http://{address}"))?
+fn endpoint(address: &str, tls: Option<&NodeTls>) -> Result<Endpoint, DialError> {
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    Ok(Endpoint::from_shared(format!("{scheme}://{address}"))?
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true))
 }
 
-/// Runs HTTP/2 over a new TCP connection. `wrap` adds behaviour directly on top of the socket.
+/// Runs HTTP/2 over a new TCP connection. `tls` comes with the identity that the server must have. `wrap` adds
+/// behaviour directly on top of the socket, below TLS.
 async fn connect<S>(
     endpoint: Endpoint,
     address: &str,
+    tls: Option<(NodeTls, Identity)>,
     timeout: Duration,
     wrap: fn(TcpStream) -> S,
 ) -> Result<Channel, DialError>
@@ -72,11 +82,36 @@ where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let address = address.to_owned();
+    let Some(tls) = tls else {
+        let connector = tower::service_fn(move |_| {
+            let address = address.clone();
+            async move { tcp(&address, timeout).await.map(wrap).map(TokioIo::new) }
+        });
+        return Ok(endpoint.connect_with_connector(connector).await?);
+    };
     let connector = tower::service_fn(move |_| {
-        let address = address.clone();
-        async move { tcp(&address, timeout).await.map(wrap).map(TokioIo::new) }
+        let (address, (tls, expected)) = (address.clone(), tls.clone());
+        async move {
+            let socket = wrap(tcp(&address, timeout).await?);
+            handshake(&tls, &address, &expected, socket, timeout).await.map(TokioIo::new)
+        }
     });
     Ok(endpoint.connect_with_connector(connector).await?)
+}
+
+async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
+    tls: &NodeTls,
+    address: &str,
+    expected: &Identity,
+    socket: S,
+    timeout: Duration,
+) -> io::Result<ClientStream<S>> {
+    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out");
+    let result = tokio::time::timeout(timeout, tls.connect(address, expected, socket)).await.map_err(timed_out)?;
+    result.map_err(|error| {
+        failure_log::outgoing_handshake(&format!("{} at {address}", expected.subject), &error);
+        io::Error::other(error)
+    })
 }
 
 /// Tries each IP address of the host in order, giving each an equal share of `timeout`.
@@ -104,7 +139,7 @@ mod tests {
         let address = format!("localhost:{}", listener.local_addr().unwrap().port());
         assert!(tcp(&address, Duration::from_secs(60)).await.unwrap().nodelay().unwrap());
 
-        let error = observer("127.0.0.1:1").await.unwrap_err().to_string();
+        let error = observer("127.0.0.1:1", NodeId(1), None).await.unwrap_err().to_string();
         assert!(error.contains("refused"), "{error}");
     }
 }

@@ -9,3 +9,8 @@
 pub mod accept;
 mod ack_gate;
 pub mod dial;
+mod failure_log;
+#[cfg(test)]
+pub(crate) mod tests;
+
+pub use failure_log::impersonation as log_impersonation;

@@ -13,7 +13,7 @@ use hyper::Response;
 use hyper_util::rt::TokioIo;
 use metrics_exporter_prometheus::PrometheusHandle;
 
-use crate::listen::Incoming;
+use crate::listen::{Incoming, MAX_HEADER_BYTES};
 
 /// A scrape must finish within this time.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,9 +85,13 @@ pub(super) async fn serve(mut incoming: Incoming, recorder: PrometheusHandle) {
             _ = upkeep.tick() => recorder.run_upkeep(),
             Some(Ok(connection)) = incoming.next() => {
                 let recorder = recorder.clone();
-                let service = service_fn(move |_| respond(recorder.clone()));
+                let info = connection.info().clone();
+                let service = service_fn(move |mut request: hyper::Request<_>| {
+                    request.extensions_mut().insert(info.clone());
+                    respond(recorder.clone())
+                });
                 let io = TokioIo::new(connection);
-                let scrape = http1::Builder::new().keep_alive(false).serve_connection(io, service);
+                let scrape = http1::Builder::new().keep_alive(false).max_buf_size(MAX_HEADER_BYTES as usize).serve_connection(io, service);
                 tokio::spawn(tokio::time::timeout(SCRAPE_TIMEOUT, scrape));
             }
         }

@@ -1,5 +1,7 @@
-//! Logging and Prometheus metrics. `endpoint.rs` serves the metrics, and `rate_limit.rs` limits repeated log lines.
+//! Logging and Prometheus metrics. `endpoint.rs` serves the metrics, `rate_limit.rs` limits repeated log lines, and
+//! `certificates.rs` watches for expiry.
 
+mod certificates;
 mod endpoint;
 mod rate_limit;
 
@@ -13,11 +15,13 @@ use std::time::{Duration, Instant};
 
 use metrics::Unit;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
+use quorate_tls::NodeTls;
 use tracing_subscriber::EnvFilter;
 
 use crate::listen::{self, ListenError};
 use rate_limit::RateLimitedFormat;
 
+pub use certificates::monitor_certificates;
 pub use endpoint::PartitionSeries;
 
 /// Where log lines go.
@@ -143,13 +147,13 @@ const BYTES: [f64; 13] = [
     4_194_304.0,
 ];
 
-/// Installs the process-wide metrics recorder and serves it at `http://<address>/metrics`. Returns the bound address.
-/// Call it within a tokio runtime.
+/// Installs the process-wide metrics recorder and serves it at `<address>/metrics`, over HTTPS if `tls` is given.
+/// Returns the bound address. Call it within a tokio runtime.
 ///
 /// # Errors
 /// The address cannot be bound, or a recorder is already installed.
-pub fn serve_metrics(address: SocketAddr) -> Result<SocketAddr, TelemetryError> {
-    let (bound, incoming) = listen::incoming(listen::Purpose::Metrics, address)?;
+pub fn serve_metrics(address: SocketAddr, tls: Option<&NodeTls>) -> Result<SocketAddr, TelemetryError> {
+    let (bound, incoming) = listen::incoming(listen::Purpose::Metrics, address, tls)?;
     let failed = |error: &dyn std::fmt::Display| TelemetryError::Metrics(error.to_string());
     let recorder = PrometheusBuilder::new()
         .set_buckets(&SECONDS)
@@ -187,7 +191,7 @@ pub struct Metric {
 }
 
 /// The metrics that data nodes and observers have in common.
-const HOST_METRICS: [Metric; 8] = [
+const HOST_METRICS: &[Metric] = &[
     Metric {
         name: "quorate_connections",
         kind: MetricKind::Gauge,
@@ -205,6 +209,42 @@ const HOST_METRICS: [Metric; 8] = [
         kind: MetricKind::Counter,
         unit: Unit::Count,
         help: "Connections that were closed because a listener was at its limit",
+    },
+    Metric {
+        name: "quorate_connections_unauthenticated_total",
+        kind: MetricKind::Counter,
+        unit: Unit::Count,
+        help: "TLS connections that were closed because they had not authenticated",
+    },
+    Metric {
+        name: "quorate_tls_handshake_failures_total",
+        kind: MetricKind::Counter,
+        unit: Unit::Count,
+        help: "TLS handshakes that either side refused",
+    },
+    Metric {
+        name: "quorate_tls_certificate_expiry_days",
+        kind: MetricKind::Gauge,
+        unit: Unit::Count,
+        help: "Days until the certificate of this process expires",
+    },
+    Metric {
+        name: "quorate_tls_ca_expiry_days",
+        kind: MetricKind::Gauge,
+        unit: Unit::Count,
+        help: "Days until the first CA in its chain expires",
+    },
+    Metric {
+        name: "quorate_tls_reload_failed",
+        kind: MetricKind::Gauge,
+        unit: Unit::Count,
+        help: "1 while the TLS files on disk are invalid and the previous ones are in use",
+    },
+    Metric {
+        name: "quorate_impersonations_total",
+        kind: MetricKind::Counter,
+        unit: Unit::Count,
+        help: "Messages that were refused because they named another node as their sender",
     },
     Metric {
         name: "quorate_implausible_messages_total",
@@ -279,7 +319,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let address = {
             let _within = runtime.enter();
-            serve_metrics("127.0.0.1:0".parse().unwrap()).unwrap()
+            serve_metrics("127.0.0.1:0".parse().unwrap(), None).unwrap()
         };
         describe(&[Metric {
             name: "quorate_test_seconds",

@@ -208,8 +208,10 @@ impl Link {
 
     /// Dials a new connection to the peer.
     pub(super) async fn connect(&self) -> Result<PeerClient<Channel>, String> {
-        let channel =
-            dial::peer(&self.address, self.config.connect_timeout).await.map_err(|error| error.to_string())?;
+        let TransportConfig { tls, connect_timeout, .. } = &*self.config;
+        let channel = dial::peer(&self.address, self.peer, tls.as_ref(), *connect_timeout)
+            .await
+            .map_err(|error| error.to_string())?;
         Ok(PeerClient::new(channel).max_encoding_message_size(MESSAGE_LIMIT).max_decoding_message_size(MESSAGE_LIMIT))
     }
 }

@@ -35,6 +35,7 @@ use bytes::Bytes;
 use quorate_consensus::envelope::{Envelope, TrafficClass};
 use quorate_proto::control::LastHeard;
 use quorate_proto::ids::{ClusterId, GroupId, Incarnation, NodeId, ReplicaId};
+use quorate_tls::NodeTls;
 
 use crate::copy_throttle::CopyThrottle;
 use crate::net::dial;
@@ -60,6 +61,8 @@ pub struct TransportConfig {
     pub node: NodeId,
     /// The incarnation of this process.
     pub incarnation: Incarnation,
+    /// If set, peers are dialled with TLS, and a peer's hello must match its certificate.
+    pub tls: Option<NodeTls>,
     /// Queue limit per control connection, in bytes.
     pub control_queue_bytes: usize,
     /// Queue limit per bulk connection, in bytes. Frames beyond it are dropped.
@@ -84,6 +87,7 @@ impl TransportConfig {
             cluster,
             node,
             incarnation,
+            tls: None,
             control_queue_bytes: 1 << 20,
             bulk_queue_bytes: 32 << 20,
             snapshot_bytes_per_second: 64 << 20,
@@ -184,6 +188,7 @@ pub fn server() -> tonic::transport::Server {
         .initial_stream_window_size(dial::PEER_WINDOW)
         .initial_connection_window_size(dial::PEER_WINDOW)
         .max_frame_size(Some(1 << 20))
+        .http2_max_header_list_size(crate::listen::MAX_HEADER_BYTES)
         .http2_keepalive_interval(Some(dial::KEEP_ALIVE))
         .http2_keepalive_timeout(Some(dial::KEEP_ALIVE_TIMEOUT))
 }

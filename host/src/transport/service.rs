@@ -10,12 +10,14 @@ use quorate_proto::convert::{ConvertError, PROTOCOL_VERSION};
 use quorate_proto::ids::{ClusterId, Incarnation, NodeId};
 use quorate_proto::internal::peer_server::{Peer, PeerServer};
 use quorate_proto::internal::{Frame, FrameAck, PeerHello, SnapshotChunk, SnapshotDone, StagedParts};
+use quorate_tls::Identity;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{codec, snapshot, Envelopes, PeerSink, SnapshotStaging, TransportConfig, MESSAGE_LIMIT};
+use crate::listen::ConnectionInfo;
 
 /// Interval at which a backpressured bulk stream polls the sink.
 const BACKPRESSURE_POLL: Duration = Duration::from_millis(1);
@@ -36,6 +38,8 @@ struct Inner {
     cluster: ClusterId,
     node: NodeId,
     incarnation: Incarnation,
+    /// The identity of this process, if it uses TLS.
+    identity: Option<Identity>,
     sink: Arc<dyn PeerSink>,
     staging: Arc<dyn SnapshotStaging>,
     /// The number of open streams per peer incarnation. An older incarnation is refused only while a newer one is
@@ -73,6 +77,7 @@ pub fn peer_server(
         cluster: config.cluster,
         node: config.node,
         incarnation: config.incarnation,
+        identity: config.tls.as_ref().map(|tls| tls.identity().clone()),
         sink,
         staging,
         streams: Mutex::default(),
@@ -84,7 +89,11 @@ pub fn peer_server(
 
 impl Inner {
     /// Returns the peer's identity, or a one-line refusal that the peer will log.
-    fn check_hello(&self, hello: Option<&PeerHello>) -> Result<(NodeId, Incarnation), String> {
+    fn check_hello(
+        &self,
+        hello: Option<&PeerHello>,
+        connection: Option<&ConnectionInfo>,
+    ) -> Result<(NodeId, Incarnation), String> {
         let hello = hello.ok_or("the first frame carries no hello")?;
         if hello.protocol_version != PROTOCOL_VERSION {
             let theirs = hello.protocol_version;
@@ -101,6 +110,10 @@ impl Inner {
         let (node, incarnation) = (NodeId(hello.node), Incarnation(hello.incarnation));
         if node == self.node || node == NodeId::ZERO {
             return Err(format!("CLUSTER_MISMATCH: {node} is not a valid peer"));
+        }
+        if let Some(own) = &self.identity {
+            let connection = connection.ok_or("UNAUTHENTICATED: the connection has no certificate")?;
+            connection.check_claim(&own.peer(node)).map_err(|reason| format!("FORBIDDEN: {reason}"))?;
         }
         if incarnation > INCARNATION_MAX {
             metrics::counter!("quorate_implausible_messages_total").increment(1);
@@ -137,13 +150,14 @@ impl Inner {
 
     async fn receive(
         &self,
-        mut frames: Streaming<Frame>,
+        request: Request<Streaming<Frame>>,
         class: TrafficClass,
         acks: &mpsc::Sender<Result<FrameAck, Status>>,
     ) -> Result<(), Status> {
+        let (_, extensions, mut frames) = request.into_parts();
         let first = tokio::time::timeout(HELLO_TIMEOUT, frames.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no hello"))??;
-        let hello = self.check_hello(first.as_ref().and_then(|frame| frame.hello.as_ref()));
+        let hello = self.check_hello(first.as_ref().and_then(|frame| frame.hello.as_ref()), extensions.get());
         let (peer, incarnation) = match hello {
             Ok(hello) => hello,
             Err(reason) => {
@@ -182,10 +196,10 @@ impl Inner {
         Ok(())
     }
 
-    fn open(self: Arc<Self>, frames: Streaming<Frame>, class: TrafficClass) -> Response<Acks> {
+    fn open(self: Arc<Self>, request: Request<Streaming<Frame>>, class: TrafficClass) -> Response<Acks> {
         let (acks, answers) = mpsc::channel(2);
         tokio::spawn(async move {
-            if let Err(status) = self.receive(frames, class, &acks).await {
+            if let Err(status) = self.receive(request, class, &acks).await {
                 if status.code() == tonic::Code::InvalidArgument {
                     tracing::warn!(?class, reason = status.message(), "peer sent a malformed frame");
                 }
@@ -202,16 +216,16 @@ impl Peer for PeerService {
     type BulkStream = Acks;
 
     async fn control(&self, request: Request<Streaming<Frame>>) -> Result<Response<Acks>, Status> {
-        Ok(Arc::clone(&self.inner).open(request.into_inner(), TrafficClass::Control))
+        Ok(Arc::clone(&self.inner).open(request, TrafficClass::Control))
     }
 
     async fn bulk(&self, request: Request<Streaming<Frame>>) -> Result<Response<Acks>, Status> {
-        Ok(Arc::clone(&self.inner).open(request.into_inner(), TrafficClass::Bulk))
+        Ok(Arc::clone(&self.inner).open(request, TrafficClass::Bulk))
     }
 
     async fn snapshot_staged(&self, request: Request<SnapshotChunk>) -> Result<Response<StagedParts>, Status> {
-        let first = request.into_inner();
-        let staged = match self.inner.check_hello(first.hello.as_ref()) {
+        let (_, extensions, first) = request.into_parts();
+        let staged = match self.inner.check_hello(first.hello.as_ref(), extensions.get()) {
             Err(reason) => Err(reason),
             Ok((peer, _)) => snapshot::staged(&self.inner.staging, peer, first).await,
         };
@@ -222,11 +236,11 @@ impl Peer for PeerService {
     }
 
     async fn snapshot(&self, request: Request<Streaming<SnapshotChunk>>) -> Result<Response<SnapshotDone>, Status> {
-        let mut chunks = request.into_inner();
+        let (_, extensions, mut chunks) = request.into_parts();
         let first = tokio::time::timeout(HELLO_TIMEOUT, chunks.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no hello"))??;
         let first = first.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
-        let done = match self.inner.check_hello(first.hello.as_ref()) {
+        let done = match self.inner.check_hello(first.hello.as_ref(), extensions.get()) {
             Err(reason) => Err(reason),
             Ok((peer, incarnation)) => {
                 let inner = Arc::clone(&self.inner);

@@ -11,6 +11,7 @@ use quorate_host::clock::{Clock, OffsetClock, SystemClock};
 use quorate_host::data_dir::{DataDir, NodeKind};
 use quorate_host::event_loop::{mailbox, Mailbox};
 use quorate_host::space::DiskSpaceSampler;
+use quorate_host::tls::NodeTls;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
 use quorate_host::wal::{NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalListener, WalProfile};
 use quorate_proto::control::{LogIntegrity, ObserverInfo};
@@ -42,7 +43,11 @@ pub(super) struct Booted {
 }
 
 /// Starts everything except the gRPC services. It must be called inside the Tokio runtime.
-pub(super) fn boot(config: Arc<ObserverConfig>, closing: watch::Sender<bool>) -> Result<Booted, ObserverError> {
+pub(super) fn boot(
+    config: Arc<ObserverConfig>,
+    tls: Option<NodeTls>,
+    closing: watch::Sender<bool>,
+) -> Result<Booted, ObserverError> {
     let released =
         config.disks()?.release_ballast_if_full().map_err(|e| ObserverError::io("cannot release the ballast", e))?;
     let mut data_dir = DataDir::open(&config.data_dir, NodeKind::Observer, config.cluster(), config.node())?;
@@ -64,7 +69,8 @@ pub(super) fn boot(config: Arc<ObserverConfig>, closing: watch::Sender<bool>) ->
         FileWriter::start(&config, snapshots, steady_time(&config, &data_dir), core.directory(), notify)?;
     let monitor_sender = mailbox_sender.clone();
     let sink: Arc<dyn PeerSink> = Arc::new(PeerSender { mailbox: mailbox_sender.clone(), wal: Arc::downgrade(&wal) });
-    let transport_config = TransportConfig::new(config.cluster(), config.node(), data_dir.incarnation());
+    let transport_config =
+        TransportConfig { tls, ..TransportConfig::new(config.cluster(), config.node(), data_dir.incarnation()) };
     let mut transport = Transport::new(transport_config.clone(), Arc::clone(&sink));
     transport.set_peers(config.observers.iter().map(|o| (NodeId(o.id), o.peer_address.clone())));
     if released {

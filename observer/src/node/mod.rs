@@ -69,15 +69,19 @@ pub fn run_observer(config: ObserverConfig) -> Result<ExitAction, ObserverError>
 }
 
 async fn run(config: Arc<ObserverConfig>) -> Result<ExitAction, ObserverError> {
-    let (_, clients) = listen::incoming(listen::Purpose::Clients, config.listen)?;
-    let (_, peers) = listen::incoming(listen::Purpose::Peers, config.peer_listen)?;
+    let tls = config.load_tls()?.log_warnings();
+    let (_, clients) = listen::incoming(listen::Purpose::Clients, config.listen, tls.as_ref())?;
+    let (_, peers) = listen::incoming(listen::Purpose::Peers, config.peer_listen, tls.as_ref())?;
     if let Some(address) = config.metrics_listen {
-        telemetry::serve_metrics(address)?;
+        telemetry::serve_metrics(address, tls.as_ref())?;
         telemetry::describe(metrics::METRICS);
+    }
+    if let Some(tls) = &tls {
+        tokio::spawn(telemetry::monitor_certificates(tls.clone()));
     }
     let (closing, closed) = watch::channel(false);
     let boot::Booted { mailbox, mut shell, sink, transport_config, mut data_dir, file_thread: files } =
-        boot::boot(Arc::clone(&config), closing)?;
+        boot::boot(Arc::clone(&config), tls, closing)?;
     let sender = mailbox.sender();
     serve::start(serve::Services {
         clients,

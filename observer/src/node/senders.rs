@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::sync::Weak;
 
 use quorate_consensus::envelope::TrafficClass;
-use quorate_consensus::observer::ObserverEvent;
+use quorate_consensus::observer::{replica_of, ObserverEvent};
 use quorate_host::event_loop::MailboxSender;
+use quorate_host::net::log_impersonation;
 use quorate_host::transport::{Envelopes, PeerSink};
 use quorate_host::wal::{exit_on_hang, exit_on_poison, Wal, WalListener, WalNotice};
 use quorate_proto::control::LastHeard;
@@ -72,7 +73,14 @@ pub(super) struct PeerSender {
 }
 
 impl PeerSink for PeerSender {
-    fn deliver(&self, _from: NodeId, _class: TrafficClass, envelopes: Envelopes) {
+    fn deliver(&self, from: NodeId, _class: TrafficClass, mut envelopes: Envelopes) {
+        envelopes.retain(|envelope| {
+            let is_own = envelope.from == replica_of(from);
+            if !is_own {
+                log_impersonation(&format!("observer {}", from.get()), "it names another observer's replica");
+            }
+            is_own
+        });
         self.mailbox.push_all(envelopes.into_iter().map(|e| ShellEvent::Core(ObserverEvent::Peer(e))));
     }
 

@@ -425,6 +425,9 @@ impl Admin for DirectoryService {
 
 /// The caller's identity for audit records. There is no authentication, so it is the caller's IP address.
 fn principal<T>(call: &Call<T>) -> String {
-    let from = call.remote_addr().map_or_else(|| "unknown".to_owned(), |address| address.ip().to_string());
+    let from = call
+        .extensions()
+        .get::<quorate_host::listen::ConnectionInfo>()
+        .map_or_else(|| "unknown".to_owned(), |info| info.address().ip().to_string());
     format!("anonymous@{from}")
 }

@@ -1,15 +1,19 @@
 //! Sessions with data nodes, and their supervisors' exit notices (protocol S2).
+//!
+//! With TLS, the caller needs a data node's certificate, and may speak only for that node.
 
 use std::pin::Pin;
 use std::time::Duration;
 
 use quorate_consensus::observer::ObserverEvent;
+use quorate_host::listen::ConnectionInfo;
+use quorate_host::tls::{Identity, Subject};
 use quorate_proto::control::SessionUp;
 use quorate_proto::convert::exit_notice_from_wire;
-use quorate_proto::ids::Ticket;
+use quorate_proto::ids::{ClusterId, NodeId, Ticket};
 use quorate_proto::internal::session_server::{Session, SessionServer};
 use quorate_proto::internal::{self, ExitNoticeRequest, ExitNoticeResponse};
-use quorate_proto::refusal::Reason;
+use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::status::status;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -42,12 +46,47 @@ impl SessionService {
     }
 }
 
+/// The caller of a `Session` method.
+#[derive(Clone)]
+enum Caller {
+    /// Without TLS, a caller may speak for any node.
+    Unchecked,
+    /// A data node or its supervisor, with a certificate of this cluster.
+    Node(ClusterId, ConnectionInfo),
+}
+
+impl Caller {
+    /// Only the certificate counts. Credentials in headers are ignored.
+    fn of<T>(call: &Call<T>, core: &CoreHandle) -> Result<Self, Status> {
+        if !core.config.tls.is_enabled() {
+            return Ok(Self::Unchecked);
+        }
+        let connection = call.extensions().get::<ConnectionInfo>();
+        match connection.and_then(|connection| Some((connection, &connection.certificate().ok()?.identity.subject))) {
+            Some((connection, Subject::Node(_))) => Ok(Self::Node(core.config.cluster(), connection.clone())),
+            Some((_, other)) => Err(refused(Reason::Forbidden, format!("{other} is not a data node"))),
+            None => Err(refused(Reason::Unauthenticated, "the caller has no certificate of this cluster".to_owned())),
+        }
+    }
+
+    fn check_claim(&self, node: NodeId) -> Result<(), Status> {
+        let Self::Node(cluster, connection) = self else { return Ok(()) };
+        connection.check_claim(&Identity::node(*cluster, node)).map_err(|reason| refused(Reason::Forbidden, reason))
+    }
+}
+
+fn refused(reason: Reason, message: String) -> Status {
+    status(Refusal::new(reason, message, "session", "use the certificate of the data node itself"))
+}
+
 /// Forwards a node's messages to the event loop until either side closes the session.
 async fn forward_inbound(
     core: CoreHandle,
     session: Ticket,
+    caller: Caller,
     mut inbound: Streaming<internal::SessionUp>,
     mut ended: oneshot::Receiver<()>,
+    refuse: oneshot::Sender<Status>,
 ) {
     loop {
         let message = tokio::select! {
@@ -57,6 +96,13 @@ async fn forward_inbound(
         let Ok(Some(message)) = message else { break };
         match SessionUp::try_from(message) {
             Ok(message) => {
+                // The core attributes all other messages to the node of the hello.
+                if let SessionUp::Hello(hello) = &message {
+                    if let Err(status) = caller.check_claim(hello.node) {
+                        let _ = refuse.send(status);
+                        break;
+                    }
+                }
                 while !core.has_capacity() {
                     tokio::time::sleep(BACKPRESSURE_POLL_INTERVAL).await;
                 }
@@ -101,14 +147,19 @@ impl Session for SessionService {
     type SuperviseStream = ResponseStream<ExitNoticeResponse>;
 
     async fn open(&self, call: Call<Streaming<internal::SessionUp>>) -> Result<Response<Self::OpenStream>, Status> {
+        let caller = Caller::of(&call, &self.core)?;
         let (reply, opened) = oneshot::channel();
         self.core.try_send(Request::OpenSession(reply)).map_err(status)?;
         let OpenedSession { session, outbound, closed: ended } = self.core.await_reply(opened).await.map_err(status)?;
-        tokio::spawn(forward_inbound(self.core.clone(), session, call.into_inner(), ended));
-        Ok(Response::new(Box::pin(ReceiverStream::new(outbound).map(Ok))))
+        let (refuse, mut refusal) = oneshot::channel();
+        tokio::spawn(forward_inbound(self.core.clone(), session, caller, call.into_inner(), ended, refuse));
+        // A refusal is sent before the session is closed, which ends `outbound`.
+        let refusal = tokio_stream::once(()).filter_map(move |()| refusal.try_recv().ok().map(Err));
+        Ok(Response::new(Box::pin(ReceiverStream::new(outbound).map(Ok).chain(refusal))))
     }
 
     async fn exit_notice(&self, call: Call<ExitNoticeRequest>) -> Result<Response<ExitNoticeResponse>, Status> {
+        Caller::of(&call, &self.core)?.check_claim(NodeId(call.get_ref().node))?;
         let keepalive = ExitNoticeResponse { accepted: true, ..ExitNoticeResponse::default() };
         Ok(Response::new(handle_exit_notice(&self.core, call.into_inner()).await.unwrap_or(keepalive)))
     }
@@ -117,11 +168,16 @@ impl Session for SessionService {
         &self,
         call: Call<Streaming<ExitNoticeRequest>>,
     ) -> Result<Response<Self::SuperviseStream>, Status> {
+        let caller = Caller::of(&call, &self.core)?;
         let (answers, out) = mpsc::channel(REPLY_QUEUE_CAPACITY);
         let core = self.core.clone();
         let mut requests = call.into_inner();
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
+                if let Err(status) = caller.check_claim(NodeId(request.node)) {
+                    let _ = answers.send(Err(status)).await;
+                    break;
+                }
                 // Handle each notice in its own task, so that one that waits for a majority does not block its retry.
                 let (core, answers) = (core.clone(), answers.clone());
                 tokio::spawn(async move {

@@ -13,6 +13,7 @@ use quorate_host::data_dir::{DataDir, NodeKind};
 use quorate_host::event_loop::{mailbox, Mailbox};
 use quorate_host::listen::ConnectionUsage;
 use quorate_host::space::DiskSpaceSampler;
+use quorate_host::tls::NodeTls;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
 use quorate_proto::control::Hello;
 use quorate_proto::ids::{DirectoryVersion, NodeId};
@@ -48,7 +49,11 @@ pub(super) struct Node {
 }
 
 /// Builds the node. Call it on the core's runtime.
-pub(super) fn boot(config: &ServerConfig, client_connections: ConnectionUsage) -> Result<Node, ServerError> {
+pub(super) fn boot(
+    config: &ServerConfig,
+    tls: Option<NodeTls>,
+    client_connections: ConnectionUsage,
+) -> Result<Node, ServerError> {
     let no_thread = |error| ServerError::io("cannot start a thread", error);
     let ballast_released =
         config.disks()?.release_ballast_if_full().map_err(|e| ServerError::io("cannot release the ballast", e))?;
@@ -105,6 +110,7 @@ pub(super) fn boot(config: &ServerConfig, client_connections: ConnectionUsage) -
         scrubber: scrubber.clone(),
     });
     let mut transport = TransportConfig::new(config.cluster(), config.node(), data_dir.incarnation());
+    transport.tls = tls;
     transport.snapshot_bytes_per_second = config.snapshot_bytes_per_second;
     let limits = StagingLimits {
         space_level: Arc::clone(&space_level),

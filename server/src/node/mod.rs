@@ -75,24 +75,28 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
 }
 
 async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError> {
+    let tls = config.load_tls()?.log_warnings();
     let (_, clients) = {
         // A socket belongs to the runtime in which it was opened.
         let _runtime = client_io.enter();
-        listen::incoming(listen::Purpose::Clients, config.listen)?
+        listen::incoming(listen::Purpose::Clients, config.listen, tls.as_ref())?
     };
-    let (_, peers) = listen::incoming(listen::Purpose::Peers, config.peer_listen)?;
+    let (_, peers) = listen::incoming(listen::Purpose::Peers, config.peer_listen, tls.as_ref())?;
     if let Some(address) = config.metrics_listen {
-        telemetry::serve_metrics(address)?;
+        telemetry::serve_metrics(address, tls.as_ref())?;
         telemetry::describe(metrics::METRICS);
     }
+    if let Some(tls) = &tls {
+        tokio::spawn(telemetry::monitor_certificates(tls.clone()));
+    }
     let boot::Node { mailbox, mut shell, services, storage_thread, mut data_dir } =
-        boot::boot(&config, clients.usage())?;
+        boot::boot(&config, tls.clone(), clients.usage())?;
     services.start(clients, peers, &client_io);
     let post = mailbox.sender();
     for observer in &config.observers {
         let (post, id) = (post.clone(), quorate_proto::ids::NodeId(observer.id));
         let on_event = move |event| post.push(ShellEvent::Session(event));
-        tokio::spawn(crate::session::maintain(id, observer.address.clone(), on_event));
+        tokio::spawn(crate::session::maintain(id, observer.address.clone(), tls.clone(), on_event));
     }
     let signal_sender = post.clone();
     signals::on_shutdown(move || signal_sender.push(ShellEvent::Terminate))

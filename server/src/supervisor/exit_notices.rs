@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use quorate_proto::ids::Incarnation;
+use quorate_host::net::dial;
+use quorate_host::tls::NodeTls;
+use quorate_proto::ids::{Incarnation, NodeId};
 use quorate_proto::internal::session_client::SessionClient;
 use quorate_proto::internal::ExitNoticeRequest;
 use tokio::sync::{mpsc, watch};
@@ -51,7 +53,7 @@ impl Logged {
 
 impl ExitNotifier {
     /// Opens a stream to each observer. The streams reconnect for as long as the supervisor runs.
-    pub fn start(config: &ServerConfig, secret: &str) -> Self {
+    pub fn start(config: &ServerConfig, tls: Option<&NodeTls>, secret: &str) -> Self {
         let (exit, exits) = watch::channel(None);
         let (acknowledge, logged) = watch::channel(None);
         let hello = ExitNoticeRequest {
@@ -64,6 +66,8 @@ impl ExitNotifier {
         };
         for observer in &config.observers {
             let stream = NoticeStream {
+                observer: NodeId(observer.id),
+                tls: tls.cloned(),
                 address: observer.address.clone(),
                 hello: hello.clone(),
                 exits: exits.clone(),
@@ -82,6 +86,8 @@ impl ExitNotifier {
 }
 
 struct NoticeStream {
+    observer: NodeId,
+    tls: Option<NodeTls>,
     address: String,
     hello: ExitNoticeRequest,
     exits: watch::Receiver<Option<Exit>>,
@@ -102,7 +108,7 @@ impl NoticeStream {
 
     /// Runs one stream until it breaks. Returns `None` if it never opened or cannot send.
     async fn connect(&mut self) -> Option<()> {
-        let channel = quorate_host::net::dial::observer(&self.address).await.ok()?;
+        let channel = dial::observer(&self.address, self.observer, self.tls.as_ref()).await.ok()?;
         let (requests, outgoing) = mpsc::channel(16);
         requests.try_send(self.hello.clone()).ok()?;
         let mut client = SessionClient::new(channel);

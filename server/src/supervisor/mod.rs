@@ -92,12 +92,14 @@ fn next_delay(last: Duration) -> Duration {
 }
 
 async fn supervise(config: &ServerConfig, command: &ChildCommand, exit_with: Option<i32>) -> Result<i32, ServerError> {
+    // The node logs the warnings.
+    let tls = config.load_tls()?.tls;
     let mut file = StateFile::open(&config.data_dir)?;
     let mut adopted = file.orphan(&config.data_dir);
     if adopted.is_none() {
         file.renew_secret()?;
     }
-    let notices = ExitNotifier::start(config, file.secret());
+    let notices = ExitNotifier::start(config, tls.as_ref(), file.secret());
     let io = |what: &'static str| move |e| ServerError::io(what, e);
     let mut terminate = signal(SignalKind::terminate()).map_err(io("cannot listen for SIGTERM"))?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(io("cannot listen for SIGINT"))?;

@@ -1,35 +1,39 @@
 //! The accept loop of every listener.
 //!
 //! Each listener may use only a share of the process's file descriptors, so that connections cannot exhaust those that
-//! the log, the peers and the metrics need. A connection reaches the server only after it has sent its first bytes (the
-//! greeting). A silent one is closed after 5 s, or earlier if a new connection needs its slot.
+//! the log, the peers and the metrics need. At that limit, a new connection evicts the oldest one that has not been
+//! admitted for good (see `admission.rs`).
+//!
+//! With TLS, each listener has a thread for its accept loop and its handshakes. A flood of connections then delays
+//! neither the event loop nor the other listeners.
 
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
+use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use quorate_tls::NodeTls;
 use rustix::process::{getrlimit, Resource};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 use tokio_stream::Stream;
-use tonic::transport::server::{Connected, TcpConnectInfo};
 
-/// A connection must send its greeting within this time.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of the HTTP/2 connection preface (RFC 9113, section 3.4).
-const HTTP2_PREFACE: usize = 24;
-/// Pause after an error of `accept`, which would otherwise fail again at once. Also the interval at which an
-/// incomplete greeting is checked.
+use super::admission::Admission;
+use super::Accepted;
+use crate::net::failure_log;
+
+/// The maximum number of TLS connections per listener that have not authenticated.
+pub(crate) const UNAUTHENTICATED_MAX: usize = if cfg!(test) { 16 } else { 1_024 };
+/// Pause after an error of `accept`, which would otherwise fail again at once.
 const BACKOFF: Duration = Duration::from_millis(100);
 /// The limit counts as reached for this long after a connection was closed because of it.
 const LIMIT_REPORTED_FOR: Duration = Duration::from_secs(10);
-/// Capacity of the queue of greeted connections that the server has not taken yet.
+/// Capacity of the queue of connections that the server has not taken yet.
 const QUEUE: usize = 64;
 
 /// What a listener serves. This decides its share of the file descriptors.
@@ -61,13 +65,6 @@ impl Purpose {
         };
         (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / share).max(2)
     }
-
-    fn greeting_bytes(self) -> usize {
-        match self {
-            Self::Clients | Self::Peers => HTTP2_PREFACE,
-            Self::Metrics => 1,
-        }
-    }
 }
 
 /// How many connections a listener has, and whether it has reached its limit.
@@ -92,7 +89,7 @@ impl ConnectionUsage {
 
 /// Counts one connection against the limit. Keep it for as long as the socket is open.
 #[derive(Debug)]
-pub struct ConnectionSlot(ConnectionUsage, Purpose);
+pub(super) struct ConnectionSlot(ConnectionUsage, Purpose);
 
 impl ConnectionSlot {
     fn take(usage: &ConnectionUsage, purpose: Purpose) -> Self {
@@ -109,32 +106,31 @@ impl Drop for ConnectionSlot {
     }
 }
 
-/// A connection that has greeted, with `TCP_NODELAY` set. The greeting has not been consumed.
-#[derive(Debug)]
-pub struct Accepted {
-    /// The socket.
-    pub stream: TcpStream,
-    /// Its slot within the limit.
-    pub slot: ConnectionSlot,
-}
-
 /// The connections of one listener. The listener closes when this is dropped. The stream never yields an error.
 #[derive(Debug)]
 pub struct Incoming {
-    greeted: mpsc::Receiver<Accepted>,
+    accepted: mpsc::Receiver<Accepted>,
     usage: ConnectionUsage,
-    task: JoinHandle<()>,
+    task: AbortHandle,
 }
 
 impl Incoming {
-    pub(super) fn new(listener: TcpListener, purpose: Purpose) -> Self {
-        Self::with_limit(listener, purpose, move || purpose.limit())
+    pub(super) fn new(listener: std::net::TcpListener, purpose: Purpose, tls: Option<&NodeTls>) -> io::Result<Self> {
+        Self::with_limit(listener, purpose, tls, move || purpose.limit())
     }
 
-    fn with_limit(listener: TcpListener, purpose: Purpose, limit: impl Fn() -> u64 + Send + 'static) -> Self {
-        let ((sender, greeted), usage) = (mpsc::channel(QUEUE), ConnectionUsage::default());
-        let task = tokio::spawn(accept(listener, purpose, limit, usage.clone(), sender));
-        Self { greeted, usage, task }
+    fn with_limit(
+        listener: std::net::TcpListener,
+        purpose: Purpose,
+        tls: Option<&NodeTls>,
+        limit: impl Fn() -> u64 + Send + 'static,
+    ) -> io::Result<Self> {
+        let ((server, accepted), usage) = (mpsc::channel(QUEUE), ConnectionUsage::default());
+        let admission = Admission { purpose, tls: tls.cloned(), runtime: Handle::current(), server };
+        let counted = usage.clone();
+        let start = move || Ok(tokio::spawn(accept(TcpListener::from_std(listener)?, limit, counted, admission)));
+        let task = if tls.is_some() { on_own_thread(purpose, start)? } else { start()?.abort_handle() };
+        Ok(Self { accepted, usage, task })
     }
 
     /// A live view of this listener's connection count and limit.
@@ -154,24 +150,68 @@ impl Stream for Incoming {
     type Item = io::Result<Accepted>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.greeted.poll_recv(context).map(|accepted| accepted.map(Ok))
+        self.accepted.poll_recv(context).map(|accepted| accepted.map(Ok))
     }
 }
 
-async fn accept(
-    listener: TcpListener,
+/// Calls `start` in a new runtime on a new thread. The thread ends with the task that `start` spawns.
+fn on_own_thread(
     purpose: Purpose,
-    limit: impl Fn() -> u64,
-    usage: ConnectionUsage,
-    greeted: mpsc::Sender<Accepted>,
-) {
-    let name = purpose.name();
-    // The tasks that wait for a greeting, oldest first. Each ends within `GREETING_TIMEOUT`.
-    let mut silent: VecDeque<JoinHandle<()>> = VecDeque::new();
+    start: impl FnOnce() -> io::Result<JoinHandle<()>> + Send + 'static,
+) -> io::Result<AbortHandle> {
+    let (report, started) = std::sync::mpsc::channel();
+    let run = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        match runtime.and_then(|runtime| Ok((runtime.block_on(async { start() })?, runtime))) {
+            Ok((task, runtime)) => {
+                let _ = report.send(Ok(task.abort_handle()));
+                let _ = runtime.block_on(task);
+            }
+            Err(error) => drop(report.send(Err(error))),
+        }
+    };
+    std::thread::Builder::new().name(format!("tls-{}", purpose.name())).spawn(run)?;
+    started.recv().map_err(io::Error::other)?
+}
+
+/// The tasks that admit connections, oldest first. Each ends within its timeout.
+#[derive(Default)]
+struct Newcomers(VecDeque<JoinHandle<()>>);
+
+impl Newcomers {
+    fn push(&mut self, task: JoinHandle<()>) {
+        while self.0.front().is_some_and(JoinHandle::is_finished) {
+            self.0.pop_front();
+        }
+        self.0.push_back(task);
+    }
+
+    fn has_at_least(&mut self, count: usize) -> bool {
+        if self.0.len() >= count {
+            self.0.retain(|task| !task.is_finished());
+        }
+        self.0.len() >= count
+    }
+
+    /// Closes the oldest connection. Returns false if there is none.
+    async fn evict(&mut self) -> bool {
+        while let Some(oldest) = self.0.pop_front() {
+            oldest.abort();
+            if oldest.await.is_err() {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+async fn accept(listener: TcpListener, limit: impl Fn() -> u64, usage: ConnectionUsage, admission: Admission) {
+    let (name, is_tls) = (admission.purpose.name(), admission.tls.is_some());
+    let mut newcomers = Newcomers::default();
     loop {
         metrics::gauge!("quorate_connections_limit", "listener" => name).set(limit() as f64);
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (socket, address) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(listener = name, %error, "cannot accept a connection");
                 tokio::time::sleep(BACKOFF).await;
@@ -179,79 +219,24 @@ async fn accept(
             }
         };
         let limit = limit();
-        let is_full = || usage.0.open.load(Relaxed) >= limit;
-        while silent.front().is_some_and(JoinHandle::is_finished) {
-            silent.pop_front();
-        }
-        if is_full() {
+        let is_full = usage.0.open.load(Relaxed) >= limit;
+        if is_full {
             tracing::warn!(listener = name, limit, "connection limit reached; raise the limit on open files");
             metrics::counter!("quorate_connections_refused_total", "listener" => name).increment(1);
             *usage.0.reached.lock().unwrap_or_else(PoisonError::into_inner) = Some((limit, Instant::now()));
         }
-        while let Some(oldest) = is_full().then(|| silent.pop_front()).flatten() {
-            oldest.abort();
-            let _ = oldest.await;
-        }
-        if !is_full() && stream.set_nodelay(true).is_ok() {
-            let accepted = Accepted { stream, slot: ConnectionSlot::take(&usage, purpose) };
-            silent.push_back(tokio::spawn(await_greeting(accepted, purpose.greeting_bytes(), greeted.clone())));
-        }
-    }
-}
-
-/// Hands the connection to the server once `bytes` have arrived. Closes it if they do not.
-async fn await_greeting(accepted: Accepted, bytes: usize, greeted: mpsc::Sender<Accepted>) {
-    let greeting = async {
-        loop {
-            match accepted.stream.peek(&mut [0; HTTP2_PREFACE]).await {
-                Ok(0) | Err(_) => return false,
-                Ok(arrived) if arrived >= bytes => return true,
-                Ok(_) => tokio::time::sleep(BACKOFF).await,
+        if is_full || (is_tls && newcomers.has_at_least(UNAUTHENTICATED_MAX)) {
+            if !newcomers.evict().await {
+                continue;
+            }
+            if is_tls {
+                failure_log::unauthenticated(name, "evicted");
             }
         }
-    };
-    if tokio::time::timeout(GREETING_TIMEOUT, greeting).await == Ok(true) {
-        let _ = greeted.send(accepted).await;
-    }
-}
-
-impl Connected for Accepted {
-    type ConnectInfo = TcpConnectInfo;
-
-    fn connect_info(&self) -> TcpConnectInfo {
-        self.stream.connect_info()
-    }
-}
-
-impl AsyncRead for Accepted {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, into)
-    }
-}
-
-impl AsyncWrite for Accepted {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        if socket.set_nodelay(true).is_ok() {
+            let slot = ConnectionSlot::take(&usage, admission.purpose);
+            newcomers.push(tokio::spawn(admission.clone().admit(socket, address, slot)));
+        }
     }
 }
 
@@ -259,7 +244,9 @@ impl AsyncWrite for Accepted {
 mod tests {
     use futures::StreamExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
 
+    use super::super::admission::HTTP2_PREFACE;
     use super::*;
 
     async fn is_closed(stream: &mut TcpStream) -> bool {
@@ -268,9 +255,9 @@ mod tests {
 
     #[tokio::test]
     async fn silent_connections_are_evicted_and_greeted_ones_are_limited() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = super::super::bind("test", "127.0.0.1:0".parse().unwrap()).unwrap();
         let address = listener.local_addr().unwrap();
-        let mut incoming = Incoming::with_limit(listener, Purpose::Clients, || 2);
+        let mut incoming = Incoming::with_limit(listener, Purpose::Clients, None, || 2).unwrap();
         let connect = async |bytes| {
             let mut stream = TcpStream::connect(address).await.unwrap();
             stream.write_all(&[0; HTTP2_PREFACE][..bytes]).await.unwrap();

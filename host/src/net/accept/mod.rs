@@ -1,12 +1,28 @@
-//! Binds listeners and accepts every incoming connection. The accept loop and its limits are in `acceptor.rs`.
+//! Binds listeners and accepts every incoming connection.
+//!
+//! - `acceptor.rs`: the accept loop, and the limits on the number of connections.
+//! - `admission.rs`: the greeting or the TLS handshake of a new connection, and its timeout.
+//! - `connection.rs`: the connection that a server gets, and what is known about its client.
 
 mod acceptor;
+mod admission;
+mod connection;
 
 use std::fs;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
-pub use acceptor::{Accepted, ConnectionSlot, ConnectionUsage, Incoming, Purpose};
+use quorate_tls::NodeTls;
+
+use acceptor::ConnectionSlot;
+#[cfg(test)]
+pub(super) use acceptor::UNAUTHENTICATED_MAX;
+pub use acceptor::{ConnectionUsage, Incoming, Purpose};
+pub use connection::{Accepted, ConnectionInfo};
+pub use quorate_tls::{NoIdentity, PeerCertificate};
+
+/// The maximum size of a request's headers on every listener, in bytes. It leaves space for a large JWT.
+pub const MAX_HEADER_BYTES: u32 = 16 << 10;
 
 /// A listener could not be bound.
 #[derive(Debug, thiserror::Error)]
@@ -59,17 +75,20 @@ pub fn bind(name: &str, address: SocketAddr) -> Result<TcpListener, ListenError>
 }
 
 /// Binds a listener and starts its accept loop. Returns the bound address and the stream of connections. Call it within
-/// a tokio runtime.
+/// the tokio runtime that will serve them. With `tls`, every connection must use TLS.
 ///
 /// # Errors
 /// As [`bind`].
-pub fn incoming(purpose: Purpose, address: SocketAddr) -> Result<(SocketAddr, Incoming), ListenError> {
+pub fn incoming(
+    purpose: Purpose,
+    address: SocketAddr,
+    tls: Option<&NodeTls>,
+) -> Result<(SocketAddr, Incoming), ListenError> {
     let name = &format!("{} listener", purpose.name());
     let io_error = |source| ListenError::Io { what: name.into(), address, source };
     let listener = bind(name, address)?;
     let bound = listener.local_addr().map_err(io_error)?;
-    let listener = tokio::net::TcpListener::from_std(listener).map_err(io_error)?;
-    Ok((bound, Incoming::new(listener, purpose)))
+    Ok((bound, Incoming::new(listener, purpose, tls).map_err(io_error)?))
 }
 
 /// Names the process that listens on `port`, from `/proc`. Best effort.

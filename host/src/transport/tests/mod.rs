@@ -23,6 +23,7 @@ use super::*;
 use crate::listen;
 
 mod snapshots;
+mod tls;
 
 const CLUSTER: ClusterId = ClusterId(9);
 
@@ -137,7 +138,8 @@ impl Node {
     fn start_as(config: TransportConfig) -> Self {
         let inbox = Arc::new(Inbox::default());
         let staging = TestStaging::default();
-        let (address, incoming) = listen::incoming(listen::Purpose::Peers, "127.0.0.1:0".parse().unwrap()).unwrap();
+        let (address, incoming) =
+            listen::incoming(listen::Purpose::Peers, "127.0.0.1:0".parse().unwrap(), config.tls.as_ref()).unwrap();
         let service = peer_server(&config, Arc::clone(&inbox) as Arc<dyn PeerSink>, Arc::new(staging.clone()));
         let serving = server().serve_with_incoming(service, incoming);
         let server = tokio::spawn(async move { serving.await.unwrap() });

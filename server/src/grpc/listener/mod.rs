@@ -59,10 +59,12 @@ async fn closed(mut closing: watch::Receiver<bool>) {
     let _ = closing.wait_for(|closing| *closing).await;
 }
 
-fn spawn_connection(Accepted { stream, slot }: Accepted, open: Arc<()>, routes: Routes, broker: &Broker) {
-    let authenticator = Authenticator::new(broker, stream.peer_addr().ok());
+fn spawn_connection(stream: Accepted, open: Arc<()>, routes: Routes, broker: &Broker) {
+    let info = stream.info().clone();
+    let authenticator = Authenticator::new(broker, Some(info.address()));
     let (client, closing) = (authenticator.connection(), broker.closing());
     let service = hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
+        request.extensions_mut().insert(info.clone());
         authenticator.authenticate(&mut request);
         call(routes.clone(), request.map(Body::new))
     });
@@ -74,12 +76,13 @@ fn spawn_connection(Accepted { stream, slot }: Accepted, open: Arc<()>, routes: 
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(frame)
         .max_concurrent_streams(MAX_STREAMS)
+        .max_header_list_size(listen::MAX_HEADER_BYTES)
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .auto_date_header(false)
         .serve_connection(TokioIo::new(socket), service);
     tokio::spawn(async move {
-        let _open = (open, slot);
+        let _open = open;
         let served = async {
             let mut connection = std::pin::pin!(connection);
             tokio::select! {

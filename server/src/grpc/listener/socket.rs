@@ -8,15 +8,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{ready, Context, Poll};
 
+use quorate_host::listen::Accepted;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 
 use crate::limits::SocketControl;
 
-/// A TCP stream that obeys its [`SocketControl`].
+/// A connection that obeys its [`SocketControl`].
 #[derive(Debug)]
 pub(super) struct Socket {
-    stream: TcpStream,
+    stream: Accepted,
     control: Arc<SocketControl>,
     /// Yield to the connection's calls after reading this many bytes.
     yield_after: usize,
@@ -25,7 +25,7 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    pub fn new(stream: TcpStream, control: Arc<SocketControl>, yield_after: usize) -> Self {
+    pub fn new(stream: Accepted, control: Arc<SocketControl>, yield_after: usize) -> Self {
         Self { stream, control, yield_after, read_since_yield: 0 }
     }
 }
@@ -62,8 +62,8 @@ impl AsyncWrite for Socket {
         true
     }
 
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
