@@ -162,6 +162,8 @@ pub enum Runbook {
     ConnectionLimit,
     /// A consumer group is behind.
     GroupLagging,
+    /// A certificate is about to expire, or its files are broken.
+    Certificates,
 }
 
 impl Runbook {
@@ -183,6 +185,7 @@ impl Runbook {
         Self::SlowLinks,
         Self::ConnectionLimit,
         Self::GroupLagging,
+        Self::Certificates,
     ];
 
     /// The file's path from the root of the repository.
@@ -205,6 +208,7 @@ impl Runbook {
             Self::SlowLinks => "docs/runbooks/slow-links.md",
             Self::ConnectionLimit => "docs/runbooks/connection-limit.md",
             Self::GroupLagging => "docs/runbooks/group-lagging.md",
+            Self::Certificates => "docs/runbooks/certificates.md",
         }
     }
 }
