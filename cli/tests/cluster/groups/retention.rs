@@ -1,11 +1,19 @@
 //! Retention and consumer groups. The test in `trace` runs these cases.
 
+use std::path::Path;
+
 use quorate_chaos::cluster::Cluster;
 use quorate_client::{Client, Offset, PartitionNo, Reason, Record, StartAt};
 
 use super::fixture::{next, next_error, within};
 use super::trace::{acknowledge, json, reset};
 use crate::common::until;
+
+/// Counts the index files below `path`. Each closed segment has one.
+fn closed_segments(path: &Path) -> usize {
+    let below = std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| closed_segments(&entry.path()));
+    below.sum::<usize>() + usize::from(path.extension().is_some_and(|extension| extension == "index"))
+}
 
 /// A topic with one partition and a size limit of 1 MiB.
 struct SmallTopic<'a> {
@@ -34,11 +42,6 @@ impl<'a> SmallTopic<'a> {
         let group = json(self.cluster, &format!("partition describe {}/0", self.name))["group_id"].to_string();
         let folders =
             [1, 2, 3].map(|id| self.cluster.files().data(&format!("node-{id}")).join("partitions").join(&group));
-        // A closed segment has an index file.
-        let closed = |folder: &std::path::PathBuf| {
-            let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
-            files.filter(|file| file.path().extension().is_some_and(|extension| extension == "index")).count()
-        };
         let producer = self.client.producer(self.name).build().await.expect("a producer");
         for (index, kib) in [260, 260, 260, 600, 600].into_iter().enumerate() {
             let sent = producer.send(Record::new(vec![0; kib << 10])).await.expect("buffered");
@@ -46,7 +49,7 @@ impl<'a> SmallTopic<'a> {
             if index < 3 {
                 until("the segment is closed on every node", || {
                     self.check_retention();
-                    folders.iter().all(|folder| closed(folder) > index).then_some(())
+                    folders.iter().all(|folder| closed_segments(folder) > index).then_some(())
                 });
             }
         }
