@@ -3,6 +3,7 @@
 //!
 //! - [`wal`]: the write-ahead log, with group commit and disk-fault handling (protocol W1, B1, B3, B4).
 //! - [`net`]: the only place where TCP connections are accepted and dialled, with or without TLS.
+//! - [`security`]: authentication and authorization of clients.
 //! - [`transport`]: Raft messages and snapshots between peers.
 //! - [`event_loop`]: the bounded mailbox and the loop that drives a core.
 //! - [`clock`]: `CLOCK_BOOTTIME` behind a trait, and the boot ID.
@@ -20,6 +21,7 @@ pub mod data_dir;
 pub mod event_loop;
 pub mod file_deleter;
 pub mod net;
+pub mod security;
 pub mod signals;
 pub mod space;
 pub mod telemetry;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_consensus::space::DiskThresholds;
 use quorate_consensus::timing::Timing;
 use quorate_host::config::{LoadedTls, TlsSettings};
+use quorate_host::security::{JwtSettings, Security};
 use quorate_host::space::Disks;
 use quorate_host::tls::Identity;
 use quorate_proto::address::check_address;
@@ -62,6 +63,8 @@ pub struct ObserverConfig {
     pub allow_plaintext: bool,
     /// The certificate, key and CA bundle. Setting them turns on TLS, authentication and ACLs.
     pub tls: TlsSettings,
+    /// The issuer whose JSON Web Tokens are accepted. Unset = none.
+    pub jwt: JwtSettings,
     /// The log file. If unset, logs go to standard error.
     pub log_file: Option<PathBuf>,
     /// The log filter, in the syntax of `RUST_LOG`.
@@ -102,6 +105,7 @@ impl Default for ObserverConfig {
             observers: Vec::new(),
             allow_plaintext: false,
             tls: TlsSettings::default(),
+            jwt: JwtSettings::default(),
             log_file: None,
             log_filter: String::from("info"),
             snapshot_entries: quorate_consensus::observer::SNAPSHOT_ENTRIES,
@@ -172,6 +176,14 @@ impl ObserverConfig {
         } else {
             Err(ObserverError::Config(errors.join("; ")))
         }
+    }
+
+    /// Creates the state for authenticating and authorizing clients, and loads the keys of `[jwt]`.
+    ///
+    /// # Errors
+    /// `[jwt]` is incomplete, or its key file is invalid.
+    pub fn load_security(&self) -> Result<Security, ObserverError> {
+        Security::new(self.tls.is_enabled(), &self.jwt).map_err(ObserverError::Config)
     }
 
     /// Loads the files of `[tls]`, and starts to follow their changes.

@@ -8,6 +8,7 @@ use quorate_consensus::node::NodeLimits;
 use quorate_consensus::space::DiskThresholds;
 use quorate_consensus::timing::Timing;
 use quorate_host::config::{LoadedTls, TlsSettings};
+use quorate_host::security::{JwtSettings, Security};
 use quorate_host::space::Disks;
 use quorate_host::tls::Identity;
 use quorate_proto::address::check_address;
@@ -102,6 +103,8 @@ pub struct ServerConfig {
     pub allow_plaintext: bool,
     /// The certificate, key and CA bundle. Setting them turns on TLS, authentication and ACLs.
     pub tls: TlsSettings,
+    /// The issuer whose JSON Web Tokens are accepted. Unset = none.
+    pub jwt: JwtSettings,
     /// The file to append logs to. Unset = standard error.
     pub log_file: Option<PathBuf>,
     /// The log filter, in the syntax of `RUST_LOG`.
@@ -197,6 +200,7 @@ impl Default for ServerConfig {
             observers: Vec::new(),
             allow_plaintext: false,
             tls: TlsSettings::default(),
+            jwt: JwtSettings::default(),
             log_file: None,
             log_filter: String::from("info"),
             die_with_parent: false,
@@ -311,6 +315,14 @@ impl ServerConfig {
         } else {
             Err(ServerError::Config(errors.join("; ")))
         }
+    }
+
+    /// Creates the state for authenticating and authorizing clients, and loads the keys of `[jwt]`.
+    ///
+    /// # Errors
+    /// `[jwt]` is incomplete, or its key file is invalid.
+    pub fn load_security(&self) -> Result<Security, ServerError> {
+        Security::new(self.tls.is_enabled(), &self.jwt).map_err(ServerError::Config)
     }
 
     /// Loads the files of `[tls]`, and starts to follow their changes.

@@ -59,12 +59,20 @@ fn load(args: &ConfigArgs) -> Result<(Vec<Setting>, Result<LoadedTls, String>), 
     match args.kind {
         ProcessKind::Server => {
             let loaded = crate::commands::server::effective(file, &flags).map_err(config_error)?;
-            let checked = loaded.value.validate().and_then(|()| loaded.value.load_tls());
+            let checked = loaded
+                .value
+                .validate()
+                .and_then(|()| loaded.value.load_security())
+                .and_then(|_| loaded.value.load_tls());
             Ok((loaded.settings, checked.map_err(|e| e.to_string())))
         }
         ProcessKind::Observer => {
             let loaded = crate::commands::observer::effective(file, &flags).map_err(config_error)?;
-            let checked = loaded.value.validate().and_then(|()| loaded.value.load_tls());
+            let checked = loaded
+                .value
+                .validate()
+                .and_then(|()| loaded.value.load_security())
+                .and_then(|_| loaded.value.load_tls());
             Ok((loaded.settings, checked.map_err(|e| e.to_string())))
         }
     }

@@ -16,8 +16,15 @@ use crate::support::output::Output;
 use crate::support::process_config::{config_error, flags, layers, ProcessArgs};
 
 /// Keys that have no default.
-const OPTIONAL: &[&str] =
-    &["tls.cert_file", "tls.key_file", "tls.ca_file", "metrics_listen", "log_file", "drill_wall_clock_file"];
+const OPTIONAL: &[&str] = &[
+    "tls.cert_file",
+    "tls.key_file",
+    "tls.ca_file",
+    "jwt.jwks_file",
+    "metrics_listen",
+    "log_file",
+    "drill_wall_clock_file",
+];
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]

@@ -15,6 +15,7 @@ pub const OPTIONAL: &[&str] = &[
     "tls.cert_file",
     "tls.key_file",
     "tls.ca_file",
+    "jwt.jwks_file",
     "wal_dir",
     "advertise",
     "peer_advertise",

@@ -168,7 +168,7 @@ pub enum Runbook {
 
 impl Runbook {
     /// Every runbook.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::NoLeader,
         Self::ObserversLost,
         Self::ReplicaSuspect,

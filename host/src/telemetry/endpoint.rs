@@ -6,14 +6,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::StreamExt;
-use hyper::header::{HeaderValue, CONTENT_TYPE};
+use hyper::header::{HeaderValue, AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::Response;
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use metrics_exporter_prometheus::PrometheusHandle;
+use quorate_proto::access::{Resource, Right};
+use quorate_proto::refusal::{Reason, Refusal};
 
-use crate::listen::{Incoming, MAX_HEADER_BYTES};
+use crate::listen::{ConnectionInfo, Incoming, MAX_HEADER_BYTES};
+use crate::security::Security;
 
 /// A scrape must finish within this time.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -77,28 +80,50 @@ fn without_removed_partitions(page: &str) -> String {
     page.split_inclusive('\n').filter(is_exported).collect()
 }
 
-/// Answers every request with the metrics, for as long as the runtime lives.
-pub(super) async fn serve(mut incoming: Incoming, recorder: PrometheusHandle) {
+/// Answers every authorized request with the metrics, for as long as the runtime lives.
+pub(super) async fn serve(mut incoming: Incoming, recorder: PrometheusHandle, security: Security) {
     let mut upkeep = tokio::time::interval(UPKEEP);
     loop {
         tokio::select! {
             _ = upkeep.tick() => recorder.run_upkeep(),
             Some(Ok(connection)) = incoming.next() => {
-                let recorder = recorder.clone();
-                let info = connection.info().clone();
-                let service = service_fn(move |mut request: hyper::Request<_>| {
-                    request.extensions_mut().insert(info.clone());
-                    respond(recorder.clone())
+                let (recorder, security, info) = (recorder.clone(), security.clone(), connection.info().clone());
+                let service = service_fn(move |request: Request<_>| {
+                    let authorization = request.headers().get(AUTHORIZATION).cloned();
+                    respond(recorder.clone(), security.clone(), info.clone(), authorization)
                 });
                 let io = TokioIo::new(connection);
-                let scrape = http1::Builder::new().keep_alive(false).max_buf_size(MAX_HEADER_BYTES as usize).serve_connection(io, service);
+                let mut http = http1::Builder::new();
+                http.keep_alive(false).max_buf_size(MAX_HEADER_BYTES as usize);
+                let scrape = http.serve_connection(io, service);
                 tokio::spawn(tokio::time::timeout(SCRAPE_TIMEOUT, scrape));
             }
         }
     }
 }
 
-async fn respond(recorder: PrometheusHandle) -> Result<Response<String>, Infallible> {
+fn refuse(refusal: &Refusal) -> Response<String> {
+    let mut response = Response::new(format!("{refusal}\n"));
+    *response.status_mut() = match refusal.reason {
+        Reason::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Reason::Forbidden => StatusCode::FORBIDDEN,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"quorate\""));
+    response
+}
+
+async fn respond(
+    recorder: PrometheusHandle,
+    security: Security,
+    connection: ConnectionInfo,
+    authorization: Option<HeaderValue>,
+) -> Result<Response<String>, Infallible> {
+    // The labels name every topic and group.
+    let access = security.authenticate(&connection, authorization.as_ref(), "/metrics").await;
+    if let Err(refusal) = access.and_then(|access| access.require(Right::Describe, Resource::Cluster)) {
+        return Ok(refuse(&refusal));
+    }
     // With many partitions, rendering is too slow for the thread that handles publishes.
     let page = tokio::task::spawn_blocking(move || without_removed_partitions(&recorder.render())).await;
     let mut response = Response::new(page.unwrap_or_default());

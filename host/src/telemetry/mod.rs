@@ -19,6 +19,7 @@ use quorate_tls::NodeTls;
 use tracing_subscriber::EnvFilter;
 
 use crate::listen::{self, ListenError};
+use crate::security::Security;
 use rate_limit::RateLimitedFormat;
 
 pub use certificates::monitor_certificates;
@@ -148,11 +149,15 @@ const BYTES: [f64; 13] = [
 ];
 
 /// Installs the process-wide metrics recorder and serves it at `<address>/metrics`, over HTTPS if `tls` is given.
-/// Returns the bound address. Call it within a tokio runtime.
+/// A scraper then needs `describe` on the cluster. Returns the bound address. Call it within a tokio runtime.
 ///
 /// # Errors
 /// The address cannot be bound, or a recorder is already installed.
-pub fn serve_metrics(address: SocketAddr, tls: Option<&NodeTls>) -> Result<SocketAddr, TelemetryError> {
+pub fn serve_metrics(
+    address: SocketAddr,
+    tls: Option<&NodeTls>,
+    security: Security,
+) -> Result<SocketAddr, TelemetryError> {
     let (bound, incoming) = listen::incoming(listen::Purpose::Metrics, address, tls)?;
     let failed = |error: &dyn std::fmt::Display| TelemetryError::Metrics(error.to_string());
     let recorder = PrometheusBuilder::new()
@@ -162,7 +167,7 @@ pub fn serve_metrics(address: SocketAddr, tls: Option<&NodeTls>) -> Result<Socke
         .build_recorder();
     let handle = recorder.handle();
     metrics::set_global_recorder(recorder).map_err(|error| failed(&error))?;
-    tokio::spawn(endpoint::serve(incoming, handle));
+    tokio::spawn(endpoint::serve(incoming, handle, security));
     Ok(bound)
 }
 
@@ -239,6 +244,18 @@ const HOST_METRICS: &[Metric] = &[
         kind: MetricKind::Gauge,
         unit: Unit::Count,
         help: "1 while the TLS files on disk are invalid and the previous ones are in use",
+    },
+    Metric {
+        name: "quorate_access_denied_total",
+        kind: MetricKind::Counter,
+        unit: Unit::Count,
+        help: "Calls that were refused as UNAUTHENTICATED or FORBIDDEN, by reason",
+    },
+    Metric {
+        name: "quorate_jwks_reload_failed",
+        kind: MetricKind::Gauge,
+        unit: Unit::Count,
+        help: "1 while the JWT issuer's key file is invalid and the previous keys are in use",
     },
     Metric {
         name: "quorate_impersonations_total",
@@ -319,7 +336,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let address = {
             let _within = runtime.enter();
-            serve_metrics("127.0.0.1:0".parse().unwrap(), None).unwrap()
+            serve_metrics("127.0.0.1:0".parse().unwrap(), None, Security::default()).unwrap()
         };
         describe(&[Metric {
             name: "quorate_test_seconds",

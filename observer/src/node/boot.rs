@@ -47,6 +47,7 @@ pub(super) struct Booted {
 pub(super) fn boot(
     config: Arc<ObserverConfig>,
     tls: Option<NodeTls>,
+    security: quorate_host::security::Security,
     closing: watch::Sender<bool>,
 ) -> Result<Booted, ObserverError> {
     let released =
@@ -82,6 +83,7 @@ pub(super) fn boot(
         .map_err(|e| ObserverError::io("cannot start a thread", e))?;
     let routes = RoutePublisher::new(&core, clock.now());
     let shell = Shell {
+        security,
         core,
         clock,
         wal,

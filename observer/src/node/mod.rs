@@ -70,11 +70,11 @@ pub fn run_observer(config: ObserverConfig) -> Result<ExitAction, ObserverError>
 }
 
 async fn run(config: Arc<ObserverConfig>) -> Result<ExitAction, ObserverError> {
-    let tls = config.load_tls()?.log_warnings();
+    let (tls, security) = (config.load_tls()?.log_warnings(), config.load_security()?);
     let (_, clients) = listen::incoming(listen::Purpose::Clients, config.listen, tls.as_ref())?;
     let (_, peers) = listen::incoming(listen::Purpose::Peers, config.peer_listen, tls.as_ref())?;
     if let Some(address) = config.metrics_listen {
-        telemetry::serve_metrics(address, tls.as_ref())?;
+        telemetry::serve_metrics(address, tls.as_ref(), security.clone())?;
         telemetry::describe(metrics::METRICS);
     }
     if let Some(tls) = &tls {
@@ -82,7 +82,7 @@ async fn run(config: Arc<ObserverConfig>) -> Result<ExitAction, ObserverError> {
     }
     let (closing, closed) = watch::channel(false);
     let boot::Booted { mailbox, mut shell, sink, transport_config, mut data_dir, file_thread: files } =
-        boot::boot(Arc::clone(&config), tls, closing)?;
+        boot::boot(Arc::clone(&config), tls, security.clone(), closing)?;
     let sender = mailbox.sender();
     serve::start(serve::Services {
         clients,
@@ -92,6 +92,7 @@ async fn run(config: Arc<ObserverConfig>) -> Result<ExitAction, ObserverError> {
         transport: transport_config,
         sink,
         config: &config,
+        security,
     });
     let signal_sender = sender.clone();
     signals::on_shutdown(move || signal_sender.push(ShellEvent::Terminate))

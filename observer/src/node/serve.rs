@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_host::event_loop::MailboxSender;
 use quorate_host::listen::Incoming;
+use quorate_host::security::Security;
 use quorate_host::transport::{peer_server, server, InMemorySnapshots, PeerSink, TransportConfig};
 use quorate_proto::v1::admin_server::AdminServer;
 use quorate_proto::v1::directory_server::DirectoryServer;
@@ -14,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::config::ObserverConfig;
 use crate::event::ShellEvent;
-use crate::services::{CoreHandle, DirectoryService, GroupsService, SessionService};
+use crate::services::{requirement, CoreHandle, DirectoryService, GroupsService, SessionService};
 
 /// The maximum number of concurrent calls on one connection. It bounds the pending requests of one client.
 const MAX_CONCURRENT_STREAMS: u32 = 1_024;
@@ -33,11 +34,12 @@ pub(super) struct Services<'a> {
     pub transport: TransportConfig,
     pub sink: Arc<dyn PeerSink>,
     pub config: &'a Arc<ObserverConfig>,
+    pub security: Security,
 }
 
 /// Starts both listeners on the runtime.
 pub(super) fn start(services: Services<'_>) {
-    let Services { clients, peers, mailbox, mut closing, transport, sink, config } = services;
+    let Services { clients, peers, mailbox, mut closing, transport, sink, config, security } = services;
     let core = CoreHandle::new(mailbox.clone(), Arc::clone(config));
     let (directory, admin) = DirectoryService::servers(core.clone());
     let (health, health_service) = tonic_health::server::health_reporter();
@@ -54,6 +56,7 @@ pub(super) fn start(services: Services<'_>) {
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .max_concurrent_streams(Some(MAX_CONCURRENT_STREAMS))
+        .layer(security.layer(requirement))
         .add_service(directory)
         .add_service(admin)
         .add_service(GroupsService::server(core.clone()))

@@ -52,6 +52,7 @@ pub(super) struct Shell {
     pub wal: Arc<Wal>,
     pub transport: Transport,
     pub config: Arc<ObserverConfig>,
+    pub security: quorate_host::security::Security,
     pub metrics: Metrics,
     /// Measures free disk space and manages the ballast (protocol B5).
     pub disk_monitor: DiskSpaceSampler,

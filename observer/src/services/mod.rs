@@ -4,6 +4,7 @@ pub mod describe;
 mod directory;
 mod explain;
 mod groups;
+mod requirements;
 mod session;
 mod tasks;
 mod topics;
@@ -21,6 +22,7 @@ use tokio::sync::oneshot;
 pub use crate::event::{CoreQuery, OpenedMemberStream, OpenedSession, Request};
 pub use directory::DirectoryService;
 pub use groups::GroupsService;
+pub use requirements::requirement;
 pub use session::SessionService;
 
 use crate::config::ObserverConfig;

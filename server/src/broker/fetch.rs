@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_consensus::node::effect::View;
+use quorate_proto::access::Right;
 use quorate_proto::batch::{BadBatch, Record, StoredBatchView, DESCRIPTOR_LEN, STORED_PREFIX_MAX};
 use quorate_proto::ids::{Offset, Term};
 use quorate_proto::limits::BATCH_MAX;
@@ -128,7 +129,7 @@ impl Broker {
         if self.backend.publishing_behind.load(Ordering::Relaxed) {
             self.sleep(BACKOFF_DELAY).await;
         }
-        let view = self.partition(caller, &request.partition)?;
+        let view = self.partition(caller, Right::Consume, &request.partition)?;
         self.check_serving(&view)?;
         let deadline = Instant::now() + request.max_wait.min(MAX_WAIT);
         while let Some(delay) = caller.connection.fetch_quota.delay(self.now()) {

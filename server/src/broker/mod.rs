@@ -9,6 +9,7 @@
 //! # What the broker guarantees
 //!
 //! - **Validation.** It checks names, batch checksums and the partition of keyed records. Requests may be hostile.
+//! - **Authorization.** It checks the rights of the caller before it reveals anything about a topic.
 //! - **Fencing.** A read is answered only if this node still serves the partition, in the same term, *after* the data
 //!   was read (protocol F2). A receipt and the result of [`Broker::resolve`] are committed, so they need no such check.
 //! - **Limits.** It applies the principal's quota and the memory budgets of the connection and of the node.
@@ -22,7 +23,7 @@
 //!
 //! 1. Call [`Broker::open_connection`] once per socket, and obey the connection's
 //!    [`SocketControl`](crate::limits::SocketControl): it pauses reading and closes stuck connections.
-//! 2. Establish who is calling, and pass that as the [`Caller`] of every request.
+//! 2. Establish who is calling with [`Broker::security`], and pass that as the [`Caller`] of every request.
 //! 3. Reserve memory before buffering a large request ([`Broker::receive_budget`]). Bound pipelined publishes with a
 //!    [`ResponseQueue`](crate::limits::ResponseQueue).
 //! 4. Keep [`FetchResponse::reservation`] until the response has been written to the socket.
@@ -46,6 +47,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_host::clock::Clock;
+use quorate_host::security::Security;
+use quorate_proto::access::{Resource, Right};
 use quorate_proto::ids::{ClusterId, GroupId, NodeId, Term};
 use quorate_proto::names::{BadTopicName, TopicName};
 use quorate_proto::refusal::{Reason, Refusal};
@@ -58,7 +61,7 @@ pub use offsets::{ListedOffset, OffsetSpec};
 pub use outcome::{KeyOutcome, KeyQuery, ResolveRequest};
 pub use publish::{PublishRequest, Publisher, REQUEST_OVERHEAD};
 pub(crate) use refusals::unreadable;
-pub use request::{Caller, PartitionRef, Principal};
+pub use request::{Caller, PartitionRef};
 
 use crate::limits::{ByteSemaphore, ClientLimits, Connection, QuotaAccounts, ResponseBudget};
 use crate::read::catch_up::CatchUpReader;
@@ -85,6 +88,8 @@ pub struct Backend {
     pub publishing_behind: Arc<AtomicBool>,
     /// Becomes true when the node starts to close.
     pub closing: watch::Receiver<bool>,
+    /// The users and ACLs.
+    pub security: Security,
 }
 
 /// Serves client requests for any wire protocol. The module documentation has the contract.
@@ -119,6 +124,12 @@ impl Broker {
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.backend.node
+    }
+
+    /// Authenticates the callers.
+    #[must_use]
+    pub fn security(&self) -> &Security {
+        &self.backend.security
     }
 
     /// The limits that apply to clients.
@@ -167,18 +178,25 @@ impl Broker {
     /// The Raft group that the partition has now, for [`PartitionRef::group`].
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, `UNKNOWN_TOPIC` or `STALE_INCARNATION`.
+    /// `INVALID_ARGUMENT`, `FORBIDDEN`, `UNKNOWN_TOPIC` or `STALE_INCARNATION`.
     pub fn group_of(&self, caller: &Caller, partition: &PartitionRef) -> Result<GroupId, Refusal> {
-        Ok(self.partition(caller, partition)?.assignment.group)
+        Ok(self.partition(caller, Right::Describe, partition)?.assignment.group)
     }
 
-    /// Looks up a hosted partition. Every request passes through here, so this is the place for access control.
-    pub(crate) fn partition(&self, _caller: &Caller, partition: &PartitionRef) -> Result<Arc<PartitionView>, Refusal> {
+    /// Looks up a hosted partition, if the caller has `right` on its topic. Every request passes through here.
+    pub(crate) fn partition(
+        &self,
+        caller: &Caller,
+        right: Right,
+        partition: &PartitionRef,
+    ) -> Result<Arc<PartitionView>, Refusal> {
         let (node, number) = (self.node(), partition.partition.get());
         let name: TopicName = partition.topic.parse().map_err(|bad: BadTopicName| {
             Refusal::new(Reason::InvalidArgument, bad.to_string(), node.to_string(), "correct the topic's name")
         })?;
-        let found = self.backend.views.find(&name.to_string(), number);
+        let full_name = name.to_string();
+        caller.access.require(right, Resource::Topic(&full_name))?;
+        let found = self.backend.views.find(&full_name, number);
         let view = found.map_err(|topic_known| refusals::not_hosted(node, &name, number, topic_known))?;
         match partition.group {
             Some(group) if group != view.assignment.group => Err(Refusal::new(

@@ -1,5 +1,6 @@
 //! Offset lookup: the earliest offset, the latest, or one by time or size.
 
+use quorate_proto::access::Right;
 use quorate_proto::ids::{Offset, Term};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
@@ -42,7 +43,7 @@ impl Broker {
         partition: &PartitionRef,
         spec: OffsetSpec,
     ) -> Result<ListedOffset, Refusal> {
-        let view = self.partition(caller, partition)?;
+        let view = self.partition(caller, Right::Describe, partition)?;
         let group = view.assignment.group;
         let (latest, term) = self.call_core(&view, |reply| CoreRequest::ReadLatest { group, reply }).await?;
         // Every record below `latest` was queued for the storage thread before the core's reply was delivered.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_consensus::node::effect::KeyReport;
 use quorate_consensus::node::event::Resolve;
 use quorate_consensus::partition::KeyStatus;
+use quorate_proto::access::Right;
 use quorate_proto::batch::StoredPrefix;
 use quorate_proto::entry::{BatchMeta, KeyToResolve};
 use quorate_proto::hash::key_hash;
@@ -70,7 +71,7 @@ impl Broker {
     /// # Errors
     /// `NOT_LEADER`, `NO_LEADER` or `FENCED`; `BUSY`; `INVALID_ARGUMENT` for an empty key.
     pub async fn outcome(&self, caller: &Caller, query: &KeyQuery) -> Result<KeyOutcome, Refusal> {
-        let view = self.partition(caller, &query.partition)?;
+        let view = self.partition(caller, Right::Publish, &query.partition)?;
         let (group, key) = (view.assignment.group, query.hashed(&view)?);
         let report = self.call_core(&view, |reply| CoreRequest::Outcome { group, key, reply }).await?;
         let committed_at = self.committed_at(&view, &report).await;
@@ -84,13 +85,13 @@ impl Broker {
     /// # Errors
     /// As [`Self::outcome`], or the core's refusal of the write. Retrying is always safe.
     pub async fn resolve(&self, caller: &Caller, request: &ResolveRequest) -> Result<KeyOutcome, Refusal> {
-        let view = self.partition(caller, &request.key.partition)?;
+        let view = self.partition(caller, Right::Publish, &request.key.partition)?;
         let resolve = Resolve {
             ticket: Ticket::ZERO,
             group: view.assignment.group,
             key: request.key.hashed(&view)?,
             meta: BatchMeta {
-                principal: entry_name(caller.principal.as_str()),
+                principal: entry_name(caller.access.principal().as_str()),
                 client_id: entry_name(&request.client_id),
                 connection: self.next_origin_id(),
                 operation: OperationId(rand::random()),

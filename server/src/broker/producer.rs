@@ -1,6 +1,7 @@
 //! Producer lookup: a producer's epoch, next sequence and newest record in a partition (protocol I4).
 
 use quorate_consensus::node::effect::ProducerReport;
+use quorate_proto::access::Right;
 use quorate_proto::ids::ProducerId;
 use quorate_proto::refusal::Refusal;
 
@@ -19,7 +20,7 @@ impl Broker {
         partition: &PartitionRef,
         producer: ProducerId,
     ) -> Result<ProducerReport, Refusal> {
-        let view = self.partition(caller, partition)?;
+        let view = self.partition(caller, Right::Publish, partition)?;
         let group = view.assignment.group;
         let report = self.call_core(&view, |reply| CoreRequest::DescribeProducer { group, producer, reply }).await?;
         self.check_fence(&view, report.term)?;

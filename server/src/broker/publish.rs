@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_consensus::node::event::Publish;
+use quorate_proto::access::{Principal, Right};
 use quorate_proto::batch::{BadBatch, BatchView};
 use quorate_proto::hash::KeyHash;
 use quorate_proto::ids::{OperationId, Ticket};
@@ -15,7 +16,7 @@ use tokio::sync::oneshot;
 
 use super::core_request::{CoreRequest, PublishReply, Receipt};
 use super::refusals::{node_busy, BUSY_DELAY};
-use super::request::{entry_name, Caller, PartitionRef, Principal, DEFAULT_TIMEOUT};
+use super::request::{entry_name, Caller, PartitionRef, DEFAULT_TIMEOUT};
 use super::Broker;
 use crate::limits::{QuotaAccount, QuotaExceeded, QuotaPermit};
 use crate::read::partition_view::PartitionView;
@@ -85,8 +86,8 @@ impl Broker {
         Publisher {
             broker: self,
             caller,
-            principal: entry_name(caller.principal.as_str()),
-            quota: self.quotas.account(caller.principal.as_str(), self.now()),
+            principal: entry_name(caller.access.principal().as_str()),
+            quota: self.quotas.account(caller.access.principal().as_str(), self.now()),
             client_id: Bytes::new(),
             origin_id: self.next_origin_id(),
             last_operation: rand::random(),
@@ -134,14 +135,14 @@ impl Publisher<'_> {
 
     /// Validates a request and charges it to the principal's quota.
     fn admit(&mut self, request: PublishRequest, arrived_at: BootTime) -> Result<(Publish, QuotaPermit), Refusal> {
-        let view = self.broker.partition(self.caller, &request.partition)?;
+        let view = self.broker.partition(self.caller, Right::Publish, &request.partition)?;
         if !request.client_id.is_empty() {
             self.client_id = entry_name(&request.client_id);
         }
         let batch = BatchView::parse(request.batch).map_err(|bad| bad.refusal(view.subject()))?;
         check_partition(&batch, &view)?;
         let quota = self.quota.acquire(batch.bytes().len() as u64, arrived_at);
-        let quota = quota.map_err(|exceeded| quota_refusal(&self.caller.principal, exceeded))?;
+        let quota = quota.map_err(|exceeded| quota_refusal(self.caller.access.principal(), exceeded))?;
         self.last_operation = self.last_operation.wrapping_add(1);
         let publish = Publish {
             ticket: Ticket::ZERO,

@@ -1,38 +1,28 @@
-//! Establishes who is calling. This is the only place in the gRPC adapter that does so.
+//! What each call needs before it reaches the broker, and who its caller is.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorate_host::security::{Access, Requirement};
 use tonic::codegen::http;
 use tonic::Status;
 
-use crate::broker::{Broker, Caller, Principal};
+use crate::broker::Caller;
 use crate::limits::Connection;
 
-/// Identifies the callers on one connection.
-pub(super) struct Authenticator {
-    caller: Caller,
-}
-
-impl Authenticator {
-    /// For a newly accepted connection. There are no credentials yet, so a client is identified by its address.
-    pub fn new(broker: &Broker, peer: Option<SocketAddr>) -> Self {
-        let principal = Principal::anonymous(peer.map(|address| address.ip()));
-        Self { caller: Caller { principal, connection: broker.open_connection() } }
-    }
-
-    /// The limits of this connection.
-    pub fn connection(&self) -> Arc<Connection> {
-        Arc::clone(&self.caller.connection)
-    }
-
-    /// Attaches the [`Caller`] to a request. The listener calls this for every request, before routing it.
-    pub fn authenticate<B>(&self, request: &mut http::Request<B>) {
-        request.extensions_mut().insert(self.caller.clone());
+/// The requirement of the call with this gRPC path. The broker checks the rights on topics and groups.
+pub(super) fn requirement(path: &str) -> Option<Requirement> {
+    match path.strip_prefix('/')?.split_once('/')? {
+        ("quorate.v1.Log", "Publish" | "Fetch" | "Subscribe") | ("quorate.v1.Replica", _) => {
+            Some(Requirement::Revocable)
+        }
+        ("quorate.v1.Log" | "quorate.v1.Offsets", _) => Some(Requirement::Authenticated),
+        _ => Requirement::of_standard_service(path),
     }
 }
 
-/// The caller that [`Authenticator::authenticate`] attached to a request.
+/// The caller of a request that has passed the listener and its security layer.
 pub(super) fn caller(extensions: &http::Extensions) -> Result<Caller, Status> {
-    extensions.get().cloned().ok_or_else(|| Status::unauthenticated("the caller was not identified"))
+    let (access, connection) = (extensions.get::<Access>().cloned(), extensions.get::<Arc<Connection>>().cloned());
+    let caller = access.zip(connection).map(|(access, connection)| Caller { access, connection });
+    caller.ok_or_else(|| Status::unauthenticated("the caller was not identified"))
 }

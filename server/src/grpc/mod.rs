@@ -1,10 +1,11 @@
 //! The gRPC adapter: translates the `quorate.v1` services into calls of the [`Broker`].
 //!
 //! ```text
-//!   listener ─► identity ─► router ─┬─► publish, subscribe, fetch   streaming and zero-copy calls
+//!   listener ─► security ─► router ─┬─► publish, subscribe, fetch   streaming and zero-copy calls
 //!                                   └─► log, offsets                unary calls, through tonic's generated service
 //!                        └► replica                                 `Verify`
 //! ```
+//! `identity` says what the security layer requires of each call.
 //! `convert` maps between wire messages and the broker's types. `decoder` reads requests within the memory budget, and
 //! `encoder` writes fetch responses without copying the batches.
 

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_proto::access::{Resource, Right};
 use quorate_proto::ids::{DiskId, Offset};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::status::status;
@@ -65,8 +66,9 @@ impl ReplicaService {
         caller: &Caller,
         request: &v1::VerifyRequest,
     ) -> Result<ReceiverStream<Result<VerifyResponse, Status>>, Refusal> {
+        caller.access.require(Right::Operate, Resource::Cluster)?;
         let partition = convert::partition(&self.broker, &request.cluster_id, request.partition.clone())?;
-        let view = self.broker.partition(caller, &partition)?;
+        let view = self.broker.partition(caller, Right::Describe, &partition)?;
         let wait = Duration::from_millis(request.max_wait_ms.into()).min(MAX_WAIT);
         // A replica that is behind reports how far it has come.
         let _ = tokio::time::timeout(wait, wait_until_applied(&view, Offset(request.to_offset))).await;

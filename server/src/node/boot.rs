@@ -12,6 +12,7 @@ use quorate_host::clock::{Clock, SystemClock};
 use quorate_host::data_dir::{DataDir, NodeKind};
 use quorate_host::event_loop::{mailbox, Mailbox};
 use quorate_host::listen::ConnectionUsage;
+use quorate_host::security::Security;
 use quorate_host::space::DiskSpaceSampler;
 use quorate_host::tls::NodeTls;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
@@ -52,6 +53,7 @@ pub(super) struct Node {
 pub(super) fn boot(
     config: &ServerConfig,
     tls: Option<NodeTls>,
+    security: Security,
     client_connections: ConnectionUsage,
 ) -> Result<Node, ServerError> {
     let no_thread = |error| ServerError::io("cannot start a thread", error);
@@ -144,6 +146,7 @@ pub(super) fn boot(
         directory_backup: DirectoryBackup::start(config.data_dir.clone()).map_err(no_thread)?,
         metrics: NodeMetrics::register(),
         group_lag,
+        security: security.clone(),
         effects,
         follow_ups: Vec::new(),
         wal_requests: Vec::new(),
@@ -161,6 +164,7 @@ pub(super) fn boot(
         clock,
         publishing_behind: shell.read_throttle.publishing_behind(),
         closing: shell.lifecycle.closing(),
+        security,
     };
     let broker = Arc::new(Broker::new(backend, config.client_limits()));
     let replica = ReplicaService::new(Arc::clone(&broker), storage, data_dir.identity().disk, scrubber);

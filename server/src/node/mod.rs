@@ -75,7 +75,7 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
 }
 
 async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError> {
-    let tls = config.load_tls()?.log_warnings();
+    let (tls, security) = (config.load_tls()?.log_warnings(), config.load_security()?);
     let (_, clients) = {
         // A socket belongs to the runtime in which it was opened.
         let _runtime = client_io.enter();
@@ -83,14 +83,14 @@ async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError>
     };
     let (_, peers) = listen::incoming(listen::Purpose::Peers, config.peer_listen, tls.as_ref())?;
     if let Some(address) = config.metrics_listen {
-        telemetry::serve_metrics(address, tls.as_ref())?;
+        telemetry::serve_metrics(address, tls.as_ref(), security.clone())?;
         telemetry::describe(metrics::METRICS);
     }
     if let Some(tls) = &tls {
         tokio::spawn(telemetry::monitor_certificates(tls.clone()));
     }
     let boot::Node { mailbox, mut shell, services, storage_thread, mut data_dir } =
-        boot::boot(&config, tls.clone(), clients.usage())?;
+        boot::boot(&config, tls.clone(), security, clients.usage())?;
     services.start(clients, peers, &client_io);
     let post = mailbox.sender();
     for observer in &config.observers {

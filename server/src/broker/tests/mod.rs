@@ -52,6 +52,10 @@ pub struct Node {
     _dir: tempfile::TempDir,
 }
 
+fn access_from(host: u8) -> quorate_host::security::Access {
+    quorate_host::security::Access::anonymous(([10, 0, 0, host], 4_000).into())
+}
+
 pub fn node() -> Node {
     node_with(LIMITS)
 }
@@ -93,9 +97,10 @@ fn node_with(limits: ClientLimits) -> Node {
         clock: Arc::clone(&clock) as Arc<dyn Clock>,
         publishing_behind: Arc::default(),
         closing: closed,
+        security: Security::default(),
     };
     let broker = Arc::new(Broker::new(backend, limits));
-    let caller = Caller { principal: Principal::named("test"), connection: broker.open_connection() };
+    let caller = Caller { access: access_from(1), connection: broker.open_connection() };
     Node { broker, closing, view, clock, requests, caller, _dir: dir }
 }
 
@@ -106,8 +111,8 @@ impl Node {
     }
 
     /// Another principal on the default caller's connection.
-    fn principal(&self, name: &str) -> Caller {
-        Caller { principal: Principal::named(name), ..self.caller.clone() }
+    fn principal(&self, host: u8) -> Caller {
+        Caller { access: access_from(host), ..self.caller.clone() }
     }
 
     async fn fetch(&self, request: FetchRequest) -> Result<FetchResponse, Refusal> {
@@ -221,10 +226,10 @@ fn values(response: &FetchResponse) -> Vec<(u64, &[u8])> {
 async fn an_adapter_can_publish_fetch_and_look_up_offsets() {
     let node = node();
     node.lead(0);
-    let caller = Caller { principal: Principal::named("payments"), connection: node.broker.open_connection() };
+    let caller = Caller { access: access_from(7), connection: node.broker.open_connection() };
     let commit = async |base_offset: u64| {
         let CoreRequest::Publish { publish, reply, .. } = node.next_request().await else { panic!("a publish") };
-        assert_eq!(publish.principal, "payments");
+        assert_eq!(publish.principal, "anonymous@10.0.0.7");
         node.apply_batch(base_offset, publish.batch);
         reply.send(Ok(Receipt { base_offset, ..Receipt::default() }));
     };

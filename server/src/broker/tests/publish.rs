@@ -5,10 +5,10 @@ use super::*;
 #[tokio::test]
 async fn calls_beyond_the_window_of_their_connection_are_refused() {
     let node = node_with(ClientLimits { connection_publish_bytes: 1_000, ..LIMITS });
-    let publish = async |name| node.broker.publish(&node.principal(name), publish_of(batch(&[b"a"]))).await;
-    let mut first = pin!(publish("a"));
+    let publish = async |host| node.broker.publish(&node.principal(host), publish_of(batch(&[b"a"]))).await;
+    let mut first = pin!(publish(1));
     assert!(futures::poll!(first.as_mut()).is_pending());
-    let refused = publish("b").await.unwrap_err();
+    let refused = publish(2).await.unwrap_err();
     assert_eq!((refused.reason, refused.is_definite()), (Reason::Busy, true));
     let (result, ()) = tokio::join!(first, async { drop(node.next_request().await) });
     assert!(result.unwrap_err().maybe_applied);

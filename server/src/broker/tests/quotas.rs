@@ -5,15 +5,15 @@ use super::*;
 #[tokio::test]
 async fn only_the_principal_over_its_rate_is_refused_with_a_delay() {
     let node = node();
-    let publish = async |name| node.broker.publish(&node.principal(name), publish_of(batch(&[&[7; 2_400]]))).await;
+    let publish = async |host| node.broker.publish(&node.principal(host), publish_of(batch(&[&[7; 2_400]]))).await;
     let take = || async { drop(node.next_request().await) };
-    assert_ne!(tokio::join!(publish("a"), take()).0.unwrap_err().reason, Reason::Quota);
-    let refused = publish("a").await.unwrap_err();
-    assert_eq!((refused.reason, refused.subject.as_str()), (Reason::Quota, "principal a"));
+    assert_ne!(tokio::join!(publish(1), take()).0.unwrap_err().reason, Reason::Quota);
+    let refused = publish(1).await.unwrap_err();
+    assert_eq!((refused.reason, refused.subject.as_str()), (Reason::Quota, "principal anonymous@10.0.0.1"));
     assert!(refused.is_definite() && refused.retry_after > Some(Duration::from_millis(300)), "{refused:?}");
-    assert_ne!(tokio::join!(publish("b"), take()).0.unwrap_err().reason, Reason::Quota);
+    assert_ne!(tokio::join!(publish(2), take()).0.unwrap_err().reason, Reason::Quota);
     node.clock.advance(refused.retry_after.unwrap_or_default());
-    assert_ne!(tokio::join!(publish("a"), take()).0.unwrap_err().reason, Reason::Quota);
+    assert_ne!(tokio::join!(publish(1), take()).0.unwrap_err().reason, Reason::Quota);
 }
 
 #[tokio::test]

@@ -13,15 +13,17 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2::Builder;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quorate_host::listen::{self, Accepted};
+use quorate_host::security::SecurityService;
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::{http, Service};
 use tonic::service::Routes;
 use tonic::Status;
+use tower::Layer;
 
 use socket::Socket;
 
-use super::identity::Authenticator;
+use super::identity;
 use crate::broker::Broker;
 
 /// A connection that is silent for this long is pinged.
@@ -43,7 +45,7 @@ const MAX_STREAMS: u32 = 1_024;
 
 /// Serves `routes` until the node is `closing`.
 pub(super) async fn serve(mut incoming: listen::Incoming, routes: Routes, broker: &Broker) {
-    let routes = routes.prepare();
+    let routes = broker.security().layer(identity::requirement).layer(routes.prepare());
     // Each connection holds a clone, so the reference count is the number of connections.
     let open = Arc::new(());
     loop {
@@ -59,13 +61,13 @@ async fn closed(mut closing: watch::Receiver<bool>) {
     let _ = closing.wait_for(|closing| *closing).await;
 }
 
-fn spawn_connection(stream: Accepted, open: Arc<()>, routes: Routes, broker: &Broker) {
+fn spawn_connection(stream: Accepted, open: Arc<()>, routes: SecurityService<Routes>, broker: &Broker) {
     let info = stream.info().clone();
-    let authenticator = Authenticator::new(broker, Some(info.address()));
-    let (client, closing) = (authenticator.connection(), broker.closing());
+    let (client, closing) = (broker.open_connection(), broker.closing());
+    let limits = Arc::clone(&client);
     let service = hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
         request.extensions_mut().insert(info.clone());
-        authenticator.authenticate(&mut request);
+        request.extensions_mut().insert(Arc::clone(&limits));
         call(routes.clone(), request.map(Body::new))
     });
     let frame = if Arc::strong_count(&open) <= LARGE_FRAME_CONNECTIONS { LARGE_FRAME } else { SMALL_FRAME };
@@ -105,7 +107,10 @@ fn spawn_connection(stream: Accepted, open: Arc<()>, routes: Routes, broker: &Br
 }
 
 /// Runs one call. It fails if the response has not started by the call's deadline.
-async fn call(mut routes: Routes, request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
+async fn call(
+    mut routes: impl Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+    request: http::Request<Body>,
+) -> Result<http::Response<Body>, Infallible> {
     let Some(limit) = deadline(request.headers()) else { return routes.call(request).await };
     let timed_out = |_| Ok(Status::deadline_exceeded("the call's deadline has passed").into_http());
     tokio::time::timeout(limit, routes.call(request)).await.unwrap_or_else(timed_out)

@@ -50,7 +50,7 @@ impl Shell {
             NodeEffect::StoreDirectory(directory) => self.directory_backup.store(directory),
 
             // Clients.
-            NodeEffect::AccessPolicy(_) => {}
+            NodeEffect::AccessPolicy(policy) => self.security.set_policy(policy),
             NodeEffect::PublishAnswer { ticket, result } => {
                 self.requests.answer_publish(ticket, result, self.clock.now(), |publish, result| {
                     if let Some(metrics) = replicas.metrics(publish.group) {

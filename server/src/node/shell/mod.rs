@@ -59,6 +59,7 @@ pub(super) struct Shell {
     pub disk: DiskMonitor,
     pub lifecycle: Lifecycle,
     pub directory_backup: DirectoryBackup,
+    pub security: quorate_host::security::Security,
     pub metrics: NodeMetrics,
     pub group_lag: tokio::sync::watch::Sender<LagSample>,
     /// Effects that the core has emitted and the shell has not executed yet.

@@ -118,7 +118,7 @@ fn reads_cross_segments_without_gaps() {
     assert!(checkpoint.segments.len() > 2, "{checkpoint:?}");
     assert_eq!(read_all(&mut files, 0), [0, 2, 4, 6, 8, 10, 12, 14, 16, 18]);
     assert_eq!(read_all(&mut files, 5), [4, 6, 8, 10, 12, 14, 16, 18], "the batch that holds the offset comes whole");
-    assert_eq!(read_all(&mut files, 20), []);
+    assert!(read_all(&mut files, 20).is_empty());
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn a_group_without_a_checkpoint_starts_empty_despite_leftover_files() {
     let settings = StorageSettings { partitions: dir.path().to_owned(), segment_bytes: 600 };
     let mut storage = Storage::open(settings).unwrap();
     assert!(storage.recover(GROUP, None).unwrap().is_none());
-    assert_eq!(read_all(&mut create(dir.path()), 0), []);
+    assert!(read_all(&mut create(dir.path()), 0).is_empty());
 }
 
 fn thread(dir: &Path) -> (StorageHandle, mpsc::Receiver<StorageNotice>, std::thread::JoinHandle<()>) {

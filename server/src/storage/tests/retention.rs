@@ -85,8 +85,8 @@ fn offsets_continue_after_all_records_are_deleted() {
     files.roll().unwrap();
     let empty = files.checkpoint(LogIndex(16), Term(2), state(20, 0)).unwrap();
     files.on_checkpoint_durable(LogIndex(16), &mut trash).unwrap();
-    assert_eq!(names(dir.path(), "segment"), []);
-    assert_eq!(read_all(&mut files, 20), []);
+    assert!(names(dir.path(), "segment").is_empty());
+    assert!(read_all(&mut files, 20).is_empty());
     drop(files);
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, empty, 600).unwrap();
     assert_eq!(files.offset_at(LogTime(1)).unwrap(), Offset(20));
