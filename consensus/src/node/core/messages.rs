@@ -57,6 +57,9 @@ impl<P: Policy> NodeCore<P> {
             }
             Some(Hosted::Live(partition)) => {
                 let local = partition.local_mut();
+                if local.node_of(envelope.from).is_some_and(|host| host != from) {
+                    return out.push(NodeEffect::Note { group, note: Note::Dropped("another node's replica") });
+                }
                 if receive_quiescent(local, from, &envelope, now, out) {
                     return;
                 }

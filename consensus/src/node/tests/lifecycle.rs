@@ -205,6 +205,23 @@ fn a_message_from_a_non_member_is_answered_stale() {
 }
 
 #[test]
+fn a_node_cannot_speak_for_the_replica_of_another() {
+    let mut cluster = Cluster::with_leader();
+    cluster.publish(1, batch(0, 0, 1));
+    let (leader, to, append) = cluster.wire.pop_front().expect("an append is in flight");
+    let other_follower = if to == 2 { 3 } else { 2 };
+    let mut log_grows = |from: u64| {
+        let log_end = cluster.report(to).last_index;
+        cluster.wire.clear();
+        cluster.event(to, NodeEvent::Peer { from: NodeId(from), envelope: Box::new(append.clone()) });
+        cluster.wire.clear();
+        cluster.report(to).last_index > log_end
+    };
+    assert!(!log_grows(other_follower));
+    assert!(log_grows(leader));
+}
+
+#[test]
 fn a_message_from_an_old_incarnation_is_answered_stale() {
     assert_answered_as_stale(|envelope| envelope.from_incarnation = quorate_proto::ids::Incarnation(0));
 }
