@@ -29,6 +29,8 @@ pub use crate::net::{
     LastCommitted, Outage, Producer, ProducerBuilder, ResumePoint, SendError, StartAt, TrySendError, Unresolved,
 };
 #[cfg(feature = "net")]
+pub use crate::net::{Channel, ConnectErrorKind, Credentials, SecurityConfig, TlsConnector, TlsError};
+#[cfg(feature = "net")]
 pub use crate::net::{CommitFuture, Delivery, GroupConsumer, GroupConsumerBuilder, GroupEvents, GroupHandle};
 #[cfg(feature = "net")]
 pub use crate::net::{
@@ -37,6 +39,9 @@ pub use crate::net::{
 };
 #[cfg(feature = "net")]
 pub use crate::net::{KeyTrace, RecordTrace};
+#[cfg(feature = "profile")]
+pub use crate::net::{Profile, ProfileError};
+pub use quorate_proto::access::{AclRule, ResourcePattern, Right};
 pub use quorate_proto::batch::Codec;
 pub use quorate_proto::control::{Retention, RetentionChange};
 pub use quorate_proto::ids::{ClusterId, GroupEpoch, NodeId, Offset, PartitionNo, Term, TopicId};

@@ -44,11 +44,19 @@ impl RetryClass {
             | Reason::NeedsOperator => Self::Backoff,
             // Stored data is corrupt, and the leader is about to step down (B6).
             Reason::Corrupt if refusal.retry_after.is_some() => Self::Backoff,
+            Reason::Unauthenticated if !denies_access(refusal) => Self::Backoff,
             Reason::Unreachable | Reason::Deadline => Self::Interrupted,
             _ if refusal.maybe_applied => Self::Interrupted,
             _ => Self::Permanent,
         }
     }
+}
+
+/// Whether the credentials or the rights have to change before a retry can succeed. That is not the case for a throttled
+/// login, whose credentials were not checked.
+#[must_use]
+pub fn denies_access(refusal: &Refusal) -> bool {
+    refusal.reason == Reason::Forbidden || (refusal.reason == Reason::Unauthenticated && refusal.retry_after.is_none())
 }
 
 /// Tracks the leader of one partition and the backoff for contacting it.

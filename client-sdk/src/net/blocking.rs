@@ -9,8 +9,8 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
 use super::{
-    Client, ConnectError, Consumer, ConsumerRecord, DeliveryFuture, KeyLookup, Producer, ResumePoint, SendError,
-    StartAt,
+    Client, ClientBuilder, ConnectError, Consumer, ConsumerRecord, DeliveryFuture, KeyLookup, Producer, ResumePoint,
+    SendError, StartAt,
 };
 use crate::core::key_outcome::KeyOutcome;
 use crate::core::receipt::ProducerStats;
@@ -45,11 +45,22 @@ impl BlockingClient {
     /// Connects to the cluster through these observer addresses (`host:port`).
     ///
     /// # Errors
-    /// [`ConnectError`], as [`super::ClientBuilder::build`].
+    /// [`ConnectError`], as [`ClientBuilder::build`].
     ///
     /// # Panics
     /// If the runtime thread cannot be started.
     pub fn connect<S: Into<String>>(observers: impl IntoIterator<Item = S>) -> Result<Self, ConnectError> {
+        Self::connect_with(Client::builder().observers(observers))
+    }
+
+    /// Like [`Self::connect`], with all settings, such as [`ClientBuilder::security`].
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    ///
+    /// # Panics
+    /// As [`Self::connect`].
+    pub fn connect_with(builder: ClientBuilder) -> Result<Self, ConnectError> {
         let (stop, stopped) = oneshot::channel::<()>();
         let (handle, started) = mpsc::channel();
         let run = move || {
@@ -63,7 +74,7 @@ impl BlockingClient {
         let joined = thread.spawn(run).expect("the runtime thread can be started");
         let thread = RuntimeThread { stop: Some(stop), handle: Some(joined) };
         let runtime = started.recv().expect("the thread sends its handle first");
-        let client = runtime.block_on(Client::builder().observers(observers).build())?;
+        let client = runtime.block_on(builder.build())?;
         Ok(Self { client, runtime, _thread: thread })
     }
 

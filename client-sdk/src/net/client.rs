@@ -1,7 +1,8 @@
 //! Entry point: [`Client`].
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +15,8 @@ use tokio::sync::watch;
 use super::context::{full_name, AbortOnDrop, ClientContext};
 use super::routing::dns::follow_addresses;
 use super::routing::leader_client::LeaderClient;
-use super::routing::route_watch::{watch_observer, RouteState, Watchers};
+use super::routing::route_watch::{watch_observer, Failure, RouteState, Watchers};
+use super::security::SecurityConfig;
 use super::transport::channels::Channels;
 use super::{Admin, ConsumerBuilder, KeyLookup, ProducerBuilder, StartAt};
 use crate::core::routes::RouteTable;
@@ -25,14 +27,40 @@ const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// Highest protocol version that this client supports.
 const PROTOCOL_VERSION: u32 = 1;
 
-/// No observer returned the routing table in time.
+/// After one observer has refused the credentials, wait this long for the others. It may lag behind a new password.
+const REFUSAL_GRACE: Duration = Duration::from_secs(2);
+
+/// No observer returned the routing table.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no observer returned the routes within {waited:?}:{}", format_failures(tried))]
 pub struct ConnectError {
-    /// How long the client tried to connect.
+    /// What kind of problem this is.
+    pub kind: ConnectErrorKind,
+    /// The connect timeout. A problem that no retry can solve is reported earlier.
     pub waited: Duration,
     /// Each observer's address, and why it failed.
     pub tried: Vec<(String, String)>,
+}
+
+/// Why a client could not connect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConnectErrorKind {
+    /// No observer answered. A retry may succeed.
+    Unreachable,
+    /// A certificate was refused, or only one side uses TLS.
+    Tls,
+    /// The observers refused the credentials, with `UNAUTHENTICATED` or `FORBIDDEN`.
+    Refused(Refusal),
+}
+
+impl fmt::Display for ConnectError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (waited, failures) = (self.waited, format_failures(&self.tried));
+        match &self.kind {
+            ConnectErrorKind::Unreachable => write!(f, "no observer returned the routes within {waited:?}:{failures}"),
+            ConnectErrorKind::Tls => write!(f, "the TLS settings do not fit the cluster:{failures}"),
+            ConnectErrorKind::Refused(refusal) => refusal.fmt(f),
+        }
+    }
 }
 
 fn format_failures(tried: &[(String, String)]) -> String {
@@ -49,6 +77,7 @@ pub struct ClientBuilder {
     client_id: String,
     cluster: Option<ClusterId>,
     connect_timeout: Duration,
+    security: SecurityConfig,
 }
 
 impl ClientBuilder {
@@ -78,6 +107,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Sets the TLS settings and the credentials of all connections. Default: plaintext.
+    #[must_use]
+    pub fn security(mut self, security: SecurityConfig) -> Self {
+        self.security = security;
+        self
+    }
+
     /// Sets the timeout of [`Self::build`]. Default 10 s.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
@@ -92,17 +128,17 @@ impl ClientBuilder {
     ///
     /// # Errors
     /// [`ConnectError`], listing each observer and its failure, when the connect timeout expires. Fails immediately if
-    /// an address is invalid.
+    /// an address is invalid, or if the observers refuse the credentials or the TLS settings.
     pub async fn build(self) -> Result<Client, ConnectError> {
         let check = |address: &String| Some((address.clone(), check_address(address).err()?));
         let invalid: Vec<_> = self.observers.iter().filter_map(check).collect();
         if self.observers.is_empty() || !invalid.is_empty() {
-            return Err(ConnectError { waited: Duration::ZERO, tried: invalid });
+            return Err(ConnectError { kind: ConnectErrorKind::Unreachable, waited: Duration::ZERO, tried: invalid });
         }
         let preset = RouteTable { cluster: self.cluster.unwrap_or_default(), ..RouteTable::default() };
-        let (state, mut routes) = watch::channel(RouteState { table: Arc::new(preset), ..RouteState::default() });
+        let (state, mut routes) = watch::channel(RouteState::new(preset));
         let watchers = Arc::new(Watchers { state, failures: Default::default() });
-        let channels = Arc::new(Channels::default());
+        let channels = Arc::new(Channels::new(self.security));
         let request = v1::WatchRoutesRequest {
             topics: Vec::new(),
             protocol_version: PROTOCOL_VERSION,
@@ -117,21 +153,52 @@ impl ClientBuilder {
             }
         };
         let follow_name = |name: &String| {
-            let addresses = follow_addresses(Arc::clone(&watchers), name.clone(), follow_one.clone());
+            let addresses =
+                follow_addresses(Arc::clone(&watchers), Arc::clone(&channels), name.clone(), follow_one.clone());
             [tokio::spawn(follow_one(name.clone())).abort_handle(), tokio::spawn(addresses).abort_handle()]
         };
         let tasks = AbortOnDrop(self.observers.iter().flat_map(follow_name).collect());
         let first = async { routes.wait_for(|state| state.has_snapshot).await.is_ok() };
-        if !tokio::time::timeout(self.connect_timeout, first).await.unwrap_or(false) {
-            let failures = watchers.failures.lock().unwrap_or_else(PoisonError::into_inner);
-            let why = |address: &String| failures.get(address).map_or("no response", String::as_str).to_owned();
+        let is_connected = tokio::select! {
+            biased;
+            is_connected = first => is_connected,
+            () = rejected(&watchers, &self.observers) => false,
+            () = tokio::time::sleep(self.connect_timeout) => false,
+        };
+        if !is_connected {
+            let failures = watchers.failures.borrow().clone();
+            let tls = failures.values().map(|failure| &failure.kind).find(|kind| **kind == ConnectErrorKind::Tls);
+            let kind = refusal_among(&failures).or(tls).cloned().unwrap_or(ConnectErrorKind::Unreachable);
+            let why =
+                |address: &String| failures.get(address).map_or("no response", |failure| &failure.text).to_owned();
             let candidates = routes.borrow().candidates(&self.observers);
             let tried = candidates.iter().map(|address| (address.clone(), why(address))).collect();
-            return Err(ConnectError { waited: self.connect_timeout, tried });
+            return Err(ConnectError { kind, waited: self.connect_timeout, tried });
         }
         let context = ClientContext::new(self.observers.into_iter().collect(), self.client_id, routes, channels, tasks);
         Ok(Client { context: Arc::new(context) })
     }
+}
+
+/// Completes once it is clear that no retry can connect.
+async fn rejected(watchers: &Watchers, observers: &BTreeSet<String>) {
+    let (mut all, mut any) = (watchers.failures.subscribe(), watchers.failures.subscribe());
+    let is_permanent = |failure: &Failure| failure.kind != ConnectErrorKind::Unreachable;
+    let by_all = async {
+        drop(all.wait_for(|failures| observers.iter().all(|name| failures.get(name).is_some_and(is_permanent))).await);
+    };
+    let by_any = async {
+        drop(any.wait_for(|failures| refusal_among(failures).is_some()).await);
+        tokio::time::sleep(REFUSAL_GRACE).await;
+    };
+    tokio::select! {
+        () = by_all => {}
+        () = by_any => {}
+    }
+}
+
+fn refusal_among(failures: &BTreeMap<String, Failure>) -> Option<&ConnectErrorKind> {
+    failures.values().map(|failure| &failure.kind).find(|kind| matches!(kind, ConnectErrorKind::Refused(_)))
 }
 
 /// A connection to a cluster. It follows leader changes automatically. Cloning is cheap, and clones share routes and
@@ -166,6 +233,7 @@ impl Client {
             client_id: String::new(),
             cluster: None,
             connect_timeout: Duration::from_secs(10),
+            security: SecurityConfig::default(),
         }
     }
 
@@ -173,6 +241,12 @@ impl Client {
     #[must_use]
     pub fn cluster_id(&self) -> ClusterId {
         self.context.table().cluster
+    }
+
+    /// Returns the TLS settings and the credentials, with which an application can open its own channels.
+    #[must_use]
+    pub fn security(&self) -> &SecurityConfig {
+        &self.context.channels.security
     }
 
     /// Returns a snapshot of the routing table: nodes, topics and leaders.

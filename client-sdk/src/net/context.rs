@@ -76,6 +76,13 @@ impl ClientContext {
         Instant::now() + at.since(self.now())
     }
 
+    /// Keeps a password in a request from being sent in plaintext.
+    pub(crate) fn require_tls(&self) -> Result<(), Refusal> {
+        let (what, action) = ("passwords are only sent over TLS", "connect to a secure cluster, with its CA file");
+        let refusal = || Refusal::new(Reason::RefusedUnsafe, what, "this client", action);
+        self.channels.security.is_tls().then_some(()).ok_or_else(refusal)
+    }
+
     pub(crate) fn table(&self) -> Arc<RouteTable> {
         Arc::clone(&self.routes.borrow().table)
     }

@@ -13,6 +13,7 @@ use quorate_proto::v1;
 
 use super::context::Context;
 use super::effect::{Effect, StreamId};
+use crate::core::leader_tracker::denies_access;
 
 /// Try other observers once a heartbeat has been unanswered for this long.
 const SUSPECT_AFTER: Duration = Duration::from_secs(1);
@@ -188,9 +189,8 @@ impl Session {
             | Reason::UnknownTopic
             | Reason::StaleIncarnation
             | Reason::ClusterMismatch
-            | Reason::LimitExceeded
-            | Reason::Unauthenticated
-            | Reason::Forbidden => StreamEnd::Fatal(cause),
+            | Reason::LimitExceeded => StreamEnd::Fatal(cause),
+            _ if denies_access(&cause) => StreamEnd::Fatal(cause),
             _ => StreamEnd::Reconnect,
         }
     }

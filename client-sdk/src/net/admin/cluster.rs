@@ -11,11 +11,12 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 use quorate_proto::v1::admin_client::AdminClient;
 use quorate_proto::v1::directory_client::DirectoryClient;
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::core::backoff::Jitter;
+use crate::core::leader_tracker::denies_access;
 use crate::net::context::{full_name, ClientContext};
+use crate::net::security::Channel;
 use crate::net::transport::channels::{Purpose, MESSAGE_MAX};
 use crate::net::transport::status;
 
@@ -369,7 +370,9 @@ impl Admin {
                         Err(refusal) => refusal,
                     };
                     if !is_retriable(refusal.reason) {
-                        return Err(refusal);
+                        // Access is checked before the operation ID, so this says nothing about an earlier attempt.
+                        let is_unknown = *unanswered && denies_access(&refusal);
+                        return Err(if is_unknown { refusal.with_unknown_outcome() } else { refusal });
                     }
                     *unanswered |= refusal.maybe_applied;
                     tried.retain(|(known, _)| *known != address);
@@ -403,9 +406,7 @@ impl Admin {
             Ok(Err(status)) => {
                 let refusal = status::refusal(&status, address);
                 // Only a failure to connect proves that the request was not received.
-                let source = std::error::Error::source(&status);
-                let not_connected =
-                    std::iter::successors(source, |error| error.source()).any(|e| e.is::<tonic::ConnectError>());
+                let not_connected = status::cause::<tonic::ConnectError>(&status).is_some();
                 let arrived = refusal.reason == Reason::Unreachable && !not_connected;
                 Err(if arrived { refusal.with_unknown_outcome() } else { refusal })
             }
@@ -413,13 +414,15 @@ impl Admin {
         }
     }
 
-    /// Returns true if the observer leader reports that the topic does not exist. Other observers may lag.
+    /// Returns true if the observer leader reports that the topic does not exist, or refuses to describe it. Other
+    /// observers may lag.
     pub(crate) async fn leader_denies_topic(&self, topic: &str) -> bool {
         let leader = self.context.table().observer_leader.clone();
         let send = |channel| async move {
             directory(channel).describe_topic(v1::DescribeTopicRequest { topic: topic.to_owned() }).await
         };
-        !leader.is_empty() && self.attempt(&leader, &send).await.is_err_and(|why| why.reason == Reason::UnknownTopic)
+        let denies = |why: Refusal| why.reason == Reason::UnknownTopic || denies_access(&why);
+        !leader.is_empty() && self.attempt(&leader, &send).await.is_err_and(denies)
     }
 
     /// Returns the observer addresses, leader first.

@@ -12,11 +12,11 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1;
 use quorate_proto::v1::groups_client::GroupsClient;
-use tonic::transport::Channel;
 
 use super::cluster::{new_operation_id, Admin};
 use crate::core::routes::TopicRoutes;
 use crate::net::routing::leader_client::{CallError, LeaderClient};
+use crate::net::security::Channel;
 use crate::net::transport::channels::{offsets, MESSAGE_MAX};
 
 /// Maximum number of concurrent requests of one call.

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_proto::ids::TopicId;
 use quorate_proto::refusal::{Reason, Refusal};
 
 use super::cluster::Admin;
+use crate::core::leader_tracker::denies_access;
 use crate::core::routes::TopicRoutes;
 use crate::net::context::{full_name, ClientContext};
 
@@ -13,6 +15,14 @@ use crate::net::context::{full_name, ClientContext};
 const TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Wait this long for pushed routes before asking the observer leader whether the topic exists.
 const ROUTES_DELAY: Duration = Duration::from_millis(100);
+
+/// Why a topic has left the routes.
+pub(crate) enum Missing {
+    Deleted,
+    Denied(Refusal),
+    /// The topic or the right has been restored, and the routes will follow.
+    Temporarily,
+}
 
 impl ClientContext {
     /// Waits for the topic's routes. Fails early if the observer leader does not know the topic.
@@ -41,7 +51,7 @@ impl ClientContext {
             true = denied => {}
             () = tokio::time::sleep(timeout.min(TOPIC_TIMEOUT)) => {}
         }
-        // Ask the observers, to distinguish a lost directory from a topic that does not exist.
+        // Ask the observers, to distinguish a lost directory and a missing right from a topic that does not exist.
         let described = admin.describe_topic(&name).await;
         let unknown = Refusal::new(
             Reason::UnknownTopic,
@@ -49,6 +59,22 @@ impl ClientContext {
             name,
             "check the name, or create the topic (quorate topic create)",
         );
-        Err(described.err().filter(|refusal| refusal.reason == Reason::NeedsOperator).unwrap_or(unknown))
+        let explains = |refusal: &Refusal| {
+            matches!(refusal.reason, Reason::NeedsOperator | Reason::Forbidden | Reason::Unauthenticated)
+        };
+        Err(described.err().filter(explains).unwrap_or(unknown))
+    }
+
+    /// Explains why the routes no longer have a topic. A secure cluster also omits the topics that the caller may not
+    /// describe.
+    pub(crate) async fn why_missing(self: Arc<Self>, topic: Arc<TopicRoutes>) -> Missing {
+        if !self.channels.security.is_tls() {
+            return Missing::Deleted;
+        }
+        match Admin::new(self).timeout(TOPIC_TIMEOUT).describe_topic(&topic.name).await {
+            Ok(found) if TopicId::from_slice(&found.topic_id) == Some(topic.id) => Missing::Temporarily,
+            Err(refusal) if denies_access(&refusal) => Missing::Denied(Refusal { maybe_applied: false, ..refusal }),
+            _ => Missing::Deleted,
+        }
     }
 }

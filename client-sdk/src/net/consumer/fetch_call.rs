@@ -9,9 +9,9 @@ use quorate_proto::v1;
 use tonic::body::Body;
 use tonic::client::GrpcService;
 use tonic::codegen::http;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use crate::net::security::Channel;
 use crate::net::transport::channels::MESSAGE_MAX;
 
 const METHOD: &str = "/quorate.v1.Log/Fetch";
@@ -38,9 +38,8 @@ pub(crate) async fn fetch(
     mut channel: Channel,
     fetch_request: &v1::FetchRequest,
 ) -> Result<Result<Fetched, String>, Status> {
-    let failed = |error| Status::from_error(Box::new(error));
-    std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(failed)?;
-    let (head, body) = channel.call(request(fetch_request)).await.map_err(failed)?.into_parts();
+    std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(Status::from_error)?;
+    let (head, body) = channel.call(request(fetch_request)).await.map_err(Status::from_error)?.into_parts();
     let body = Limited::new(body, GRPC_PREFIX_LEN + MESSAGE_MAX).collect().await.map_err(Status::from_error)?;
     // A refusal without a body carries its status in the headers.
     match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use quorate_proto::access::Right;
 use quorate_proto::batch::StoredBatchView;
 use quorate_proto::ids::{NodeId, Offset, PartitionNo};
 use quorate_proto::refusal::{Reason, Refusal};
@@ -16,6 +17,7 @@ use super::outage::Outages;
 use crate::core::consumer_record::corrupt;
 use crate::core::start_at::StartAt;
 use crate::net::routing::leader_client::{Leader, LeaderClient};
+use crate::net::security::needing;
 
 /// Timeout for looking up start offsets.
 pub(crate) const START_OFFSET_TIMEOUT: Duration = Duration::from_secs(15);
@@ -80,7 +82,7 @@ impl Fetcher {
                 Ok(None) => {}
                 Err(refusal) => {
                     self.outages.clear(partition);
-                    permit.send(Chunk { partition, content: Err(refusal) });
+                    permit.send(Chunk { partition, content: Err(needing(Right::Consume, refusal)) });
                     return;
                 }
             }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::Stream;
+use quorate_proto::access::Right;
 use quorate_proto::ids::{Offset, PartitionNo};
 use quorate_proto::refusal::Refusal;
 use tokio::sync::mpsc;
@@ -19,7 +20,7 @@ use crate::core::start_at::StartAt;
 use crate::net::context::ClientContext;
 use crate::net::group::GroupConsumerBuilder;
 use crate::net::routing::leader_client::LeaderClient;
-use crate::net::transport::channels::Channels;
+use crate::net::security::needing;
 
 /// Lower bound for the `max_bytes` of a fetch.
 pub(crate) const FETCH_BYTES_MIN: u32 = 1 << 20;
@@ -86,13 +87,13 @@ impl ConsumerBuilder {
     /// Cancellation: safe; nothing is left behind.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `INVALID_ARGUMENT`, or a leader's refusal of the offset lookup.
+    /// `UNKNOWN_TOPIC`, `FORBIDDEN`, `INVALID_ARGUMENT`, or a leader's refusal of the offset lookup.
     pub async fn build(self) -> Result<Consumer, Refusal> {
-        let topic = self.context.topic(&self.topic).await?;
+        let topic = self.context.topic(&self.topic).await.map_err(|refusal| needing(Right::Consume, refusal))?;
         let partitions = self.partitions.unwrap_or_else(|| topic.partitions.keys().copied().collect());
         let mut starts = Vec::new();
         // Nodes limit reads per connection, so each consumer gets its own connections.
-        let channels = Arc::new(Channels::default());
+        let channels = self.context.channels.separate();
         for partition in partitions {
             let mut leader = LeaderClient::new(Arc::clone(&self.context), &topic, partition)?.with_channels(&channels);
             let start = self.starts.get(&partition).copied().or(self.start).unwrap_or(StartAt::Earliest);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_proto::access::Right;
 use quorate_proto::groups::{check_member_name, GroupName};
 use quorate_proto::ids::MemberId;
 use quorate_proto::refusal::{Reason, Refusal};
@@ -12,6 +13,7 @@ use super::driver::Driver;
 use crate::core::group::{GroupConfig, GroupCore};
 use crate::core::start_at::StartAt;
 use crate::net::context::ClientContext;
+use crate::net::security::needing;
 
 /// How long `build` tries to reach the observer leader.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -122,6 +124,7 @@ impl GroupConsumerBuilder {
     /// # Errors
     /// - `INVALID_ARGUMENT`: a name is invalid, or a setting is out of range.
     /// - `UNKNOWN_TOPIC`.
+    /// - `FORBIDDEN` without `consume` on the topic and on the group.
     /// - `LIMIT_EXCEEDED`: there are too many groups or members.
     /// - The latest failure, such as `UNREACHABLE`, if no observer leader has responded within 15 s.
     pub async fn build(self) -> Result<GroupConsumer, Refusal> {
@@ -132,7 +135,7 @@ impl GroupConsumerBuilder {
             let (what, action) = ("a group chooses its members' partitions", "do not select partitions");
             return Err(Refusal::new(Reason::InvalidArgument, what, subject, action));
         }
-        let topic = self.context.topic(&self.topic).await?;
+        let topic = self.context.topic(&self.topic).await.map_err(|refusal| needing(Right::Consume, refusal))?;
         let (cluster, member) = (self.context.table().cluster, MemberId(rand::random::<u128>().max(1)));
         let core = GroupCore::new(self.config, group.clone(), Arc::clone(&topic), cluster, member, rand::random());
         let (mut consumer, joined) = Driver::spawn(self.context, topic, &group, core);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_proto::access::Right;
 use quorate_proto::groups::GroupName;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
@@ -19,6 +20,7 @@ use super::telemetry::Telemetry;
 use crate::core::group::{Effect, GroupCore, GroupEvent, RequestId, Response, StreamId};
 use crate::core::routes::TopicRoutes;
 use crate::net::context::ClientContext;
+use crate::net::security::needing;
 use crate::net::transport::channels::Purpose;
 
 /// The number of unread events that are kept.
@@ -129,7 +131,10 @@ impl Driver {
             Effect::Request(id, request) => {
                 self.telemetry.on_request(&request);
                 let requests = Arc::clone(&self.requests);
-                let task = self.running.spawn(async move { (id, requests.execute(id.partition, request).await) });
+                let task = self.running.spawn(async move {
+                    let response = requests.execute(id.partition, request).await;
+                    (id, response.map_err(|refusal| needing(Right::Consume, refusal)))
+                });
                 self.cancellable.insert(id, task);
             }
             Effect::Cancel(id) => self.cancellable.remove(&id).iter().for_each(AbortHandle::abort),

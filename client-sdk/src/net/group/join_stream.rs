@@ -7,9 +7,9 @@ use quorate_proto::v1::groups_client::GroupsClient;
 use quorate_proto::v1::join_response::Kind;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 
 use crate::core::group::StreamId;
+use crate::net::security::Channel;
 use crate::net::transport::status;
 
 /// A response on a stream, or the reason for its end.

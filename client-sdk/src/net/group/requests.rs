@@ -44,7 +44,7 @@ impl Drop for Fetching<'_> {
 
 impl Requests {
     pub fn new(context: Arc<ClientContext>, topic: Arc<TopicRoutes>, outages: Outages, dead_letters: String) -> Self {
-        let (channels, dead_letter_producer) = Default::default();
+        let (channels, dead_letter_producer) = (context.channels.separate(), Mutex::default());
         Self { context, topic, channels, outages, dead_letter_topic: dead_letters, dead_letter_producer }
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_proto::access::Right;
 use quorate_proto::ids::PartitionNo;
 use quorate_proto::limits::CLOCK_JUMP_THRESHOLD;
 use quorate_proto::refusal::{Reason, Refusal};
@@ -19,6 +20,7 @@ use crate::core::key_outcome::KeyOutcome;
 use crate::core::routes::TopicRoutes;
 use crate::net::context::ClientContext;
 use crate::net::routing::leader_client::{CallError, LeaderClient};
+use crate::net::security::needing;
 use crate::net::trace::{trace, KeyTrace};
 
 /// Default timeout of a lookup.
@@ -247,7 +249,11 @@ impl KeyLookup {
         }
         let topic = match &self.sent_to {
             Some(topic) => Arc::clone(topic),
-            None => self.context.topic_with_timeout(&self.topic, self.timeout).await?,
+            None => self
+                .context
+                .topic_with_timeout(&self.topic, self.timeout)
+                .await
+                .map_err(|refusal| needing(Right::Publish, refusal))?,
         };
         let by_keys = topic.partition_of(self.record_key.as_deref(), Some(&self.key));
         Ok((topic, self.partition.or(by_keys).unwrap_or_default()))
@@ -312,6 +318,7 @@ impl Unresolved {
     /// - `KEY_CONFLICT`: a different record has this idempotency key, so this one will never be in the log.
     /// - `INVALID_ARGUMENT`: the client's runtime was shut down.
     /// - `UNKNOWN_TOPIC`: the topic was deleted, even if another topic now has its name.
+    /// - `FORBIDDEN`: the record has no idempotency key, and the search of the log needs `consume` on the topic.
     /// - Any error of [`KeyLookup::resolve`].
     pub async fn resolve(&self, timeout: Duration) -> Result<KeyOutcome, Refusal> {
         match &self.resolver {

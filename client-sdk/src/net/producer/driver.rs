@@ -6,24 +6,28 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::SelectAll;
 use futures::{FutureExt, StreamExt};
+use quorate_proto::access::Right;
 use quorate_proto::ids::NodeId;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 use tokio::sync::{oneshot, watch, Notify, Semaphore};
 
-use super::publish_stream::{Link, LinkEvent, LinkSender};
+use super::publish_stream::{Link, LinkEvent, LinkSender, Loss};
 use super::telemetry::Telemetry;
 use crate::core::effect::{self, Effect, RequestTag, Transmit};
 use crate::core::producer::ProducerCore;
 use crate::core::receipt::{ProducerStats, Receipt};
 use crate::core::record::Record;
 use crate::core::routes::TopicRoutes;
+use crate::net::admin::topic_wait::Missing;
 use crate::net::context::ClientContext;
 use crate::net::outcome::key_lookup::{SendError, Unresolved};
 use crate::net::routing::route_watch::RouteState;
+use crate::net::security::needing;
 use crate::net::transport::channels::Purpose;
 
 /// A record's outcome, as the application sees it.
@@ -142,6 +146,10 @@ pub(crate) struct Driver {
     flushes: VecDeque<(u64, oneshot::Sender<()>)>,
     /// Number of records without an outcome when the producer stopped.
     abandoned: u32,
+    /// The topic has left the routes, and the observers are being asked why.
+    missing: Option<BoxFuture<'static, Missing>>,
+    /// The topic is gone or access is denied, so all further records fail.
+    has_failed: bool,
     telemetry: Telemetry,
 }
 
@@ -175,6 +183,8 @@ impl Driver {
             outstanding: BTreeMap::new(),
             flushes: VecDeque::new(),
             abandoned: 0,
+            missing: None,
+            has_failed: false,
             telemetry,
         }
     }
@@ -198,6 +208,7 @@ impl Driver {
                 () = self.mailbox.wake.notified() => {}
                 Some(event) = self.links.next(), if !self.links.is_empty() => self.on_link(event, &mut effects),
                 Ok(()) = self.routes.changed() => self.on_routes(&mut effects),
+                Some(why) = OptionFuture::from(self.missing.as_mut()) => self.on_missing(why, &mut effects),
                 () = &mut timer, if armed.is_some() => armed = None,
             }
             // Process all other ready events in the same burst.
@@ -256,11 +267,13 @@ impl Driver {
                 tracing::debug!(%node, "connected");
                 self.core.on_link_up(node);
             }
-            LinkEvent::Lost(node, why) => {
+            LinkEvent::Lost(node, Loss { why, denial }) => {
                 tracing::debug!(%node, %why, "connection lost");
                 self.senders.remove(&node);
                 self.sent.retain(|_, (to, _)| *to != node);
                 self.telemetry.connections_lost.increment(1);
+                // The batches in flight may have been appended before the denial, so they become unresolved.
+                denial.into_iter().for_each(|denial| self.fail(denial, effects));
                 self.core.on_link_lost(now, node, &why, effects);
             }
             LinkEvent::Response(node, response) => {
@@ -273,7 +286,11 @@ impl Driver {
                         self.core.on_response(now, node, tag, Ok(receipt), effects);
                     }
                     Some(v1::publish_response::Result::Error(error)) => {
-                        let refusal = Refusal::from(error);
+                        let mut refusal = Refusal::from(error);
+                        if refusal.reason == Reason::Unauthenticated {
+                            // The node is about to end the stream. Its end shows whether there is a new token.
+                            refusal.reason = Reason::Busy;
+                        }
                         tracing::debug!(%node, %tag, %refusal, leader = ?refusal.leader, "batch refused");
                         self.telemetry.refusals.increment(1);
                         self.core.on_response(now, node, tag, Err(refusal), effects);
@@ -295,15 +312,36 @@ impl Driver {
                 self.core.on_routes(Arc::clone(topic), effects);
             }
             Some(_) => {}
-            None => self.core.abort(
-                Refusal::new(
-                    Reason::UnknownTopic,
-                    "the topic was deleted",
-                    &*self.topic.name,
-                    "use another topic, or create a new producer if the topic was re-created",
-                ),
-                effects,
-            ),
+            None if self.has_failed || self.missing.is_some() => {}
+            None => {
+                let mut asking = Arc::clone(&self.context).why_missing(Arc::clone(&self.topic)).boxed();
+                match (&mut asking).now_or_never() {
+                    Some(why) => self.on_missing(why, effects),
+                    None => self.missing = Some(asking),
+                }
+            }
+        }
+    }
+
+    fn on_missing(&mut self, why: Missing, effects: &mut Vec<Effect<Token>>) {
+        self.missing = None;
+        match why {
+            Missing::Deleted => {
+                let action = "use another topic, or create a new producer if the topic was re-created";
+                self.fail(
+                    Refusal::new(Reason::UnknownTopic, "the topic was deleted", &*self.topic.name, action),
+                    effects,
+                );
+            }
+            Missing::Denied(refusal) => self.fail(needing(Right::Publish, refusal), effects),
+            Missing::Temporarily => {}
+        }
+    }
+
+    /// Fails the buffered records and all later ones. The first cause is kept.
+    fn fail(&mut self, cause: Refusal, effects: &mut Vec<Effect<Token>>) {
+        if !std::mem::replace(&mut self.has_failed, true) {
+            self.core.abort(cause, effects);
         }
     }
 

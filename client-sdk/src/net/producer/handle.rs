@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use quorate_proto::access::Right;
 use quorate_proto::batch::{BatchOptions, ClientTime, Codec};
 use quorate_proto::hash::PayloadHash;
 use quorate_proto::ids::{PartitionNo, ProducerEpoch, ProducerId, Sequence};
@@ -26,6 +27,7 @@ use crate::core::record::Record;
 use crate::core::takeover::ProducerIdentity;
 use crate::net::context::ClientContext;
 use crate::net::outcome::key_lookup::{KeyLookup, SendError};
+use crate::net::security::needing;
 
 /// Configures a [`Producer`]. Created by [`crate::net::Client::producer`].
 #[derive(Clone, Debug)]
@@ -125,7 +127,7 @@ impl ProducerBuilder {
             }
         };
         self.config.validate()?;
-        let topic = self.context.topic(&self.topic).await?;
+        let topic = self.context.topic(&self.topic).await.map_err(|refusal| needing(Right::Publish, refusal))?;
         let (identity, takeover) = match &self.name {
             Some(name) => {
                 let (identity, takeover) = take_over(&self.context, &topic, name, self.config.delivery_timeout).await?;
@@ -205,7 +207,8 @@ impl Producer {
     /// Cancellation: safe.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` if the producer has no name, or the error from reading the last records.
+    /// `INVALID_ARGUMENT` if the producer has no name, or the error from reading the last records. On a secure
+    /// cluster, that needs `consume` on the topic.
     pub async fn resume(&self) -> Result<ResumePoint, Refusal> {
         match &self.takeover {
             Some(takeover) => takeover.resume(&self.context).await,

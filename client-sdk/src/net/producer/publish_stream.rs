@@ -7,14 +7,16 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::Stream;
 use quorate_proto::ids::NodeId;
+use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
 use quorate_proto::v1::log_client::LogClient;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use crate::net::transport::status::describe;
+use crate::core::leader_tracker::denies_access;
+use crate::net::security::Channel;
+use crate::net::transport::status::{describe, refusal};
 
 /// The node counts as unreachable if it does not accept the stream within this time.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,11 +28,24 @@ pub(crate) enum LinkEvent {
     Up(NodeId),
     Response(NodeId, v1::PublishResponse),
     /// The last event of a link.
-    Lost(NodeId, String),
+    Lost(NodeId, Loss),
+}
+
+/// Why a link ended.
+pub(crate) struct Loss {
+    pub(crate) why: String,
+    /// The node has refused the credentials, or a right was revoked.
+    pub(crate) denial: Option<Refusal>,
+}
+
+impl Loss {
+    fn new(why: String, status: Option<&Status>) -> Self {
+        Self { why, denial: status.map(|status| refusal(status, "publish stream")).filter(denies_access) }
+    }
 }
 
 enum State {
-    Opening(BoxFuture<'static, Result<Streaming<v1::PublishResponse>, String>>),
+    Opening(BoxFuture<'static, Result<Streaming<v1::PublishResponse>, Loss>>),
     Open(Box<Streaming<v1::PublishResponse>>),
     Closed,
 }
@@ -45,25 +60,27 @@ impl Link {
     pub(crate) fn open(node: NodeId, address: String, log: Result<LogClient<Channel>, String>) -> (Self, LinkSender) {
         let (sender, requests) = mpsc::unbounded_channel();
         let open = async move {
-            let mut log = log.map_err(|why| format!("{address}: {why}"))?;
+            let mut log = log.map_err(|why| Loss::new(format!("{address}: {why}"), None))?;
             let open = log.publish(UnboundedReceiverStream::new(requests));
             match tokio::time::timeout(OPEN_TIMEOUT, open).await {
                 Ok(Ok(responses)) => Ok(responses.into_inner()),
-                Ok(Err(status)) => Err(format!("{address}: {}", describe(&status))),
-                Err(_) => Err(format!("{address}: the stream was not accepted within {OPEN_TIMEOUT:?}")),
+                Ok(Err(status)) => Err(Loss::new(format!("{address}: {}", describe(&status)), Some(&status))),
+                Err(_) => {
+                    Err(Loss::new(format!("{address}: the stream was not accepted within {OPEN_TIMEOUT:?}"), None))
+                }
             }
         };
         (Self { node, state: State::Opening(Box::pin(open)) }, sender)
     }
 
-    fn lost(&mut self, why: String) -> Poll<Option<LinkEvent>> {
+    fn lost(&mut self, why: Loss) -> Poll<Option<LinkEvent>> {
         self.state = State::Closed;
         Poll::Ready(Some(LinkEvent::Lost(self.node, why)))
     }
 }
 
-fn ended(status: Option<&Status>) -> String {
-    status.map_or_else(|| "the node closed the stream".to_owned(), describe)
+fn ended(status: Option<&Status>) -> Loss {
+    Loss::new(status.map_or_else(|| "the node closed the stream".to_owned(), describe), status)
 }
 
 impl Stream for Link {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::route_watch::Watchers;
+use crate::net::transport::channels::Channels;
 
 /// Resolve a name again after this time, because observers can move.
 const REFRESH: Duration = Duration::from_secs(30);
@@ -21,7 +22,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const ADDRESSES_MAX: usize = 16;
 
 /// Runs `follow` for every address of `name` while the name has more than one. Runs until it is dropped.
-pub(crate) async fn follow_addresses<F, Fut>(watchers: Arc<Watchers>, name: String, follow: F)
+pub(crate) async fn follow_addresses<F, Fut>(watchers: Arc<Watchers>, channels: Arc<Channels>, name: String, follow: F)
 where
     F: Fn(String) -> Fut,
     Fut: Future<Output = ()> + Send + 'static,
@@ -40,6 +41,7 @@ where
             // The connection to the name covers it.
             addresses.clear();
         }
+        channels.set_addresses(&name, &addresses);
         followed.iter().filter(|(address, _)| !addresses.contains(*address)).for_each(|(_, task)| task.abort());
         followed.retain(|address, _| addresses.contains(address));
         while tasks.try_join_next().is_some() {}

@@ -10,14 +10,15 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 use quorate_proto::v1::log_client::LogClient;
 use tokio::sync::watch;
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use super::route_watch::RouteState;
 use crate::core::backoff::Jitter;
-use crate::core::leader_tracker::{LeaderTracker, RetryClass};
+use crate::core::leader_tracker::{denies_access, LeaderTracker, RetryClass};
 use crate::core::routes::TopicRoutes;
+use crate::net::admin::topic_wait::Missing;
 use crate::net::context::ClientContext;
+use crate::net::security::Channel;
 use crate::net::transport::channels::{log, Channels, Purpose};
 use crate::net::transport::status;
 use crate::net::StartAt;
@@ -125,15 +126,21 @@ impl LeaderClient {
     /// Waits until a leader can be contacted. Cancellation: safe.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC` if the topic was deleted.
+    /// `UNKNOWN_TOPIC` if the topic was deleted; `FORBIDDEN` or `UNAUTHENTICATED` if the observers refuse its routes.
     pub(crate) async fn leader(&mut self) -> Result<Leader, Refusal> {
         loop {
             self.refresh();
-            if self.is_deleted() {
-                let what = "the topic was deleted";
-                let action =
-                    "see `quorate topic list`; a new topic with the same name does not contain the old records";
-                return Err(Refusal::new(Reason::UnknownTopic, what, self.subject(), action));
+            if self.is_missing() {
+                match Arc::clone(&self.context).why_missing(Arc::clone(&self.topic)).await {
+                    Missing::Deleted => {
+                        let what = "the topic was deleted";
+                        let action =
+                            "see `quorate topic list`; a new topic with the same name does not contain the old records";
+                        return Err(Refusal::new(Reason::UnknownTopic, what, self.subject(), action));
+                    }
+                    Missing::Denied(refusal) => return Err(refusal),
+                    Missing::Temporarily => {}
+                }
             }
             let now = self.context.now();
             if let Some(node) = self.tracker.choose(now) {
@@ -144,6 +151,11 @@ impl LeaderClient {
                     Some(Err(why)) => self.unreachable(node, &why),
                     None => self.unreachable(node, "the routes have no address for this node"),
                 }
+            }
+            // Do not wait for a route that the observers will not send.
+            let is_unreachable = self.last_error.as_ref().is_some_and(|error| error.reason == Reason::Unreachable);
+            if is_unreachable || self.tracker.node().is_none() {
+                self.routes.borrow().refusal().cloned().map_or(Ok(()), Err)?;
             }
             let wake = self.tracker.deadline(self.context.now()).map(|at| self.context.instant(at));
             let sleep = async {
@@ -191,7 +203,7 @@ impl LeaderClient {
     }
 
     /// Returns true if the routes list other topics but not this one. An empty list may mean a lost directory instead.
-    fn is_deleted(&self) -> bool {
+    fn is_missing(&self) -> bool {
         let topics = &self.routes.borrow().table.topics;
         !topics.is_empty() && !topics.contains_key(&self.topic.id)
     }
@@ -235,21 +247,31 @@ impl LeaderClient {
         F: Fn(Channel, v1::Partition) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
+        let mut unanswered = false;
         let ask = async {
             loop {
                 let leader = self.leader().await.map_err(CallError::Refused)?;
                 let attempt = call(leader.channel, self.wire_partition());
                 let response = tokio::select! {
                     response = attempt => response,
-                    () = self.route_changed() => continue,
+                    () = self.route_changed() => {
+                        unanswered = true;
+                        continue;
+                    }
                 };
                 match response {
                     Ok(response) => return Ok(response.into_inner()),
                     Err(status) => self.on_failure(leader.node, &status).map_err(CallError::Refused)?,
                 }
+                let is_unknown = |last: &Refusal| last.maybe_applied || RetryClass::of(last) == RetryClass::Interrupted;
+                unanswered |= self.last_error.as_ref().is_some_and(is_unknown);
             }
         };
         match tokio::time::timeout(timeout, ask).await {
+            // Access is checked before duplicates are detected, so this says nothing about an earlier attempt.
+            Ok(Err(CallError::Refused(refusal))) if unanswered && denies_access(&refusal) => {
+                Err(CallError::Refused(refusal.with_unknown_outcome()))
+            }
             Ok(response) => response,
             Err(_) => Err(CallError::TimedOut(self.timeout_refusal(timeout))),
         }

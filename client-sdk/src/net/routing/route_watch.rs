@@ -1,17 +1,21 @@
 //! Watches the routes on all observers at once, so that losing one observer causes no delay.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 use quorate_proto::v1::directory_client::DirectoryClient;
+use quorate_tls::HandshakeError;
 use tokio::sync::watch;
 
 use crate::core::backoff::Jitter;
+use crate::core::leader_tracker::denies_access;
 use crate::core::routes::RouteTable;
 use crate::net::transport::channels::{Channels, Purpose, MESSAGE_MAX};
-use crate::net::transport::status;
+use crate::net::transport::{status, tls_probe};
+use crate::net::ConnectErrorKind;
 
 /// A `WatchRoutes` call fails if its first snapshot does not arrive within this time.
 const FIRST_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,9 +30,20 @@ pub(crate) struct RouteState {
     pub(crate) has_snapshot: bool,
     /// The addresses of each observer name that has several.
     pub(crate) resolved: BTreeMap<String, BTreeSet<String>>,
+    /// An observer has refused the credentials, and none has accepted them since.
+    refusal: Option<Refusal>,
 }
 
 impl RouteState {
+    pub(crate) fn new(table: RouteTable) -> Self {
+        Self { table: Arc::new(table), ..Self::default() }
+    }
+
+    /// The refusal of the credentials, if that is why no routes arrive.
+    pub(crate) fn refusal(&self) -> Option<&Refusal> {
+        self.refusal.as_ref().filter(|_| self.connected_observers == 0)
+    }
+
     /// The observer addresses to try: a name with several addresses is replaced by them.
     pub(crate) fn candidates<'a>(&self, observers: impl IntoIterator<Item = &'a String>) -> Vec<String> {
         let expand = |name: &String| match self.resolved.get(name) {
@@ -44,16 +59,50 @@ impl RouteState {
 pub(crate) struct Watchers {
     pub(crate) state: watch::Sender<RouteState>,
     /// Last failure of each observer.
-    pub(crate) failures: Mutex<BTreeMap<String, String>>,
+    pub(crate) failures: watch::Sender<BTreeMap<String, Failure>>,
 }
 
 impl Watchers {
-    pub(crate) fn record_failure(&self, address: &str, failure: String) {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).insert(address.to_owned(), failure);
+    fn record_failure(&self, address: &str, failure: Failure) {
+        match &failure.kind {
+            ConnectErrorKind::Refused(refusal) if denies_access(refusal) => {
+                self.state.send_modify(|state| state.refusal = Some(refusal.clone()));
+            }
+            _ => {}
+        }
+        self.failures.send_modify(|failures| drop(failures.insert(address.to_owned(), failure)));
     }
 }
 
-/// Watches one observer for the lifetime of the client, reconnecting with backoff.
+/// Why a route stream ended, or could not be opened.
+#[derive(Clone, Debug)]
+pub(crate) struct Failure {
+    pub(crate) kind: ConnectErrorKind,
+    pub(crate) text: String,
+}
+
+impl From<String> for Failure {
+    fn from(text: String) -> Self {
+        Self { kind: ConnectErrorKind::Unreachable, text }
+    }
+}
+
+impl Failure {
+    fn of(status: &tonic::Status, address: &str) -> Self {
+        let refusal = status::refusal(status, address);
+        let kind = match status::cause::<HandshakeError>(status) {
+            Some(error) if error.is_permanent() => ConnectErrorKind::Tls,
+            _ if matches!(refusal.reason, Reason::Unauthenticated | Reason::Forbidden) => {
+                ConnectErrorKind::Refused(refusal)
+            }
+            _ => ConnectErrorKind::Unreachable,
+        };
+        Self { kind, text: status::describe(status) }
+    }
+}
+
+/// Watches one observer for the lifetime of the client, reconnecting with backoff. The channel keeps refused
+/// credentials from reaching the observer that often.
 pub(crate) async fn watch_observer(
     watchers: Arc<Watchers>,
     channels: Arc<Channels>,
@@ -68,7 +117,7 @@ pub(crate) async fn watch_observer(
         let ended = stream(&mut connected, &channels, &address, request.clone()).await;
         if connected.counted {
             failures = 0;
-            tracing::info!(observer = %address, reason = %ended, "route stream ended; reconnecting");
+            tracing::info!(observer = %address, reason = %ended.text, "route stream ended; reconnecting");
         }
         drop(connected);
         watchers.record_failure(&address, ended);
@@ -97,10 +146,10 @@ async fn stream(
     channels: &Channels,
     address: &str,
     request: v1::WatchRoutesRequest,
-) -> String {
+) -> Failure {
     let channel = match channels.get(Purpose::Observe, address) {
         Ok(channel) => channel,
-        Err(why) => return why,
+        Err(why) => return why.into(),
     };
     let mut client = DirectoryClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
     let open = async {
@@ -110,19 +159,26 @@ async fn stream(
     };
     let (mut routes, mut message) = match tokio::time::timeout(FIRST_SNAPSHOT_TIMEOUT, open).await {
         Ok(Ok(opened)) => opened,
-        Ok(Err(status)) => return status::describe(&status),
-        Err(_) => return format!("no routes within {FIRST_SNAPSHOT_TIMEOUT:?}"),
+        Ok(Err(status)) => {
+            let may_be_tls = !channels.security.is_tls() && status::broke_connection(&status);
+            if may_be_tls && tls_probe::speaks_tls(address).await {
+                let text = "the server uses TLS, but this client has no CA certificate and sent plaintext".to_owned();
+                return Failure { kind: ConnectErrorKind::Tls, text };
+            }
+            return Failure::of(&status, address);
+        }
+        Err(_) => return format!("no routes within {FIRST_SNAPSHOT_TIMEOUT:?}").into(),
     };
     while let Some(pushed) = message {
         if let Err(why) = apply_update(connected, &pushed) {
-            return format!("its routes were refused: {why}");
+            return format!("its routes were refused: {why}").into();
         }
         message = match routes.message().await {
             Ok(message) => message,
-            Err(status) => return status::describe(&status),
+            Err(status) => return Failure::of(&status, address),
         };
     }
-    "the observer closed the stream".to_owned()
+    "the observer closed the stream".to_owned().into()
 }
 
 fn apply_update(connected: &mut Connected<'_>, pushed: &v1::Routes) -> Result<(), String> {
@@ -141,6 +197,7 @@ fn apply_update(connected: &mut Connected<'_>, pushed: &v1::Routes) -> Result<()
         if first {
             *counted = true;
             state.connected_observers += 1;
+            state.refusal = None;
         }
         if changed {
             state.has_snapshot = true;

@@ -66,6 +66,16 @@ pub(crate) fn describe(status: &tonic::Status) -> String {
     text
 }
 
+/// Returns the local error of this type that caused the status.
+pub(crate) fn cause<E: std::error::Error + 'static>(status: &tonic::Status) -> Option<&E> {
+    std::iter::successors(std::error::Error::source(status), |error| error.source()).find_map(|e| e.downcast_ref())
+}
+
+/// Whether a connection was established, and failed before the server sent a status.
+pub(crate) fn broke_connection(status: &tonic::Status) -> bool {
+    std::error::Error::source(status).is_some() && cause::<tonic::ConnectError>(status).is_none()
+}
+
 fn details(bytes: &[u8]) -> Option<v1::Error> {
     if bytes.is_empty() {
         return None;

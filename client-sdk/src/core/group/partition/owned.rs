@@ -19,6 +19,7 @@ use crate::core::group::context::Context;
 use crate::core::group::delivery::{Delivery, Unacked};
 use crate::core::group::effect::{Commit, Request, RequestId, Response};
 use crate::core::group::event::{GroupEvent, PartitionStatus, StallReason};
+use crate::core::leader_tracker::denies_access;
 use crate::core::start_at::StartAt;
 
 /// From this many unclean takeovers on, a record may be crashing its consumers.
@@ -444,6 +445,7 @@ impl Partition {
             Err(cause) if matches!(cause.reason, Reason::UnknownTopic | Reason::StaleIncarnation) => {
                 self.end = Some(End::Fatal(cause));
             }
+            Err(cause) if denies_access(&cause) => self.end = Some(End::Fatal(cause)),
             Err(cause) if self.reader.is_waiting_for(id) => self.reader.on_response(cx, id, Err(cause)),
             Err(cause) if self.seeks.is_waiting_for(id) => self.on_seek_refused(cx, cause),
             Err(cause) if self.commits.is_waiting_for(id) => self.on_commit_refused(cx, id, cause),
