@@ -121,6 +121,8 @@ pub enum NodeEvent {
         group: GroupId,
         /// The producer, in any of its sessions.
         producer: ProducerId,
+        /// The caller. Only a producer's owner may read its state (A3).
+        principal: Bytes,
     },
     /// A request to decide the outcome of an idempotency key (I8).
     Resolve(Resolve),

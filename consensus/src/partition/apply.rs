@@ -139,6 +139,7 @@ impl Partition {
         let header = batch.header();
         let id = &header.identity;
         if id.producer != ProducerId::NONE {
+            self.check_owner(id.producer, origin.principal)?;
             match self.producers.check_sequence::<P>(id, header.count) {
                 SequenceCheck::Accept => {}
                 SequenceCheck::Duplicate(result) => return Ok(duplicate_receipt(header, result)),
@@ -164,7 +165,7 @@ impl Partition {
         };
         let receipt = result.receipt(false);
         if id.producer != ProducerId::NONE {
-            self.producers.advance(id, result, self.log_time);
+            self.producers.advance(id, origin.principal, result, self.log_time);
         }
         Ok(receipt)
     }

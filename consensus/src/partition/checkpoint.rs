@@ -17,7 +17,7 @@ use quorate_proto::time::LogTime;
 use super::expiry::ExpiryClock;
 use super::key_window::{BlockName, KeyBlock, KeyWindow, SavedWindow};
 use super::outcome::{BatchResult, OutcomeRange};
-use super::producers::{Producer, Producers};
+use super::producers::{Owner, Producer, Producers};
 use super::{Digest, OffsetStore, Partition, PartitionLimits, RestoreError};
 
 /// The version of `PartitionState` that this software writes, and the newest that it reads.
@@ -178,6 +178,7 @@ fn store_producer(id: ProducerId, producer: &Producer) -> ProducerState {
         last_use_us: producer.last_use.0,
         results: producer.results.iter().map(store_result).collect(),
         newest: producer.newest.as_ref().map(store_newest),
+        owner: producer.owner.to_bytes(),
     }
 }
 
@@ -226,6 +227,7 @@ fn restore_producers(states: Vec<ProducerState>, evicted_at: LogTime) -> Result<
         let mut producer = Producer::new(id.session(), ProducerEpoch(state.epoch), floor, last_use);
         producer.next_sequence = Sequence(state.next_sequence);
         producer.newest = state.newest.as_ref().map(restore_newest).transpose()?;
+        producer.owner = Owner::of(&state.owner);
         for result in state.results {
             producer.push_result(restore_result(result)?);
         }

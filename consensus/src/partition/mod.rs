@@ -31,7 +31,7 @@ mod resolve;
 use quorate_proto::batch::BatchHeader;
 use quorate_proto::control::KeyWindowLimits;
 use quorate_proto::ids::{FeatureLevel, LogIndex, Offset, ProducerId, Term};
-use quorate_proto::refusal::Refusal;
+use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::Receipt;
 
@@ -156,17 +156,24 @@ impl Partition {
     /// Only the serving leader may send an [`Admission::Duplicate`] (W3).
     #[must_use]
     pub fn admit(&self, header: &BatchHeader, in_flight: &InFlight) -> Admission {
-        self.admit_as::<Production>(header, in_flight)
+        self.admit_as::<Production>(header, b"", in_flight)
     }
 
-    /// Like [`Self::admit`], under a policy.
+    /// Like [`Self::admit`], under a policy and for a batch that `principal` sent (A3).
     #[must_use]
-    pub fn admit_as<P: Policy>(&self, header: &BatchHeader, in_flight: &InFlight) -> Admission {
+    pub fn admit_as<P: Policy>(&self, header: &BatchHeader, principal: &[u8], in_flight: &InFlight) -> Admission {
         let id = &header.identity;
         if id.producer == ProducerId::NONE {
             return Admission::Append;
         }
-        if let Some(InFlightProducer { epoch, next, .. }) = in_flight.get(id.producer) {
+        if let Err(refusal) = self.check_owner(id.producer, principal) {
+            return Admission::Refuse(refusal);
+        }
+        if let Some(&InFlightProducer { epoch, next, ref sender, .. }) = in_flight.get(id.producer) {
+            // The owner is not decided yet. Until then, one principal must not move the sequence that another sees.
+            if sender.excludes(principal) {
+                return Admission::Refuse(refuse_batch(&self.label, header, BatchRefusal::Contested));
+            }
             if id.epoch < epoch {
                 return Admission::Refuse(refuse_batch(&self.label, header, BatchRefusal::Fenced { newest: epoch }));
             }
@@ -185,6 +192,20 @@ impl Partition {
             SequenceCheck::Duplicate(result) => Admission::Duplicate(outcome::duplicate_receipt(header, result)),
             SequenceCheck::Refuse(reason) => Admission::Refuse(refuse_batch(&self.label, header, reason)),
         }
+    }
+
+    /// Checks that `principal` may use a producer and read its state (A3). `id` may name any of its sessions.
+    ///
+    /// # Errors
+    /// `FORBIDDEN`: the producer belongs to another principal.
+    pub fn check_owner(&self, id: ProducerId, principal: &[u8]) -> Result<(), Refusal> {
+        let Some(owner) = self.producers.other_owner(id, principal) else { return Ok(()) };
+        Err(Refusal::new(
+            Reason::Forbidden,
+            format!("the producer belongs to {owner}, so {} may not use it", String::from_utf8_lossy(principal)),
+            format!("{}, producer {id}", self.label),
+            "connect as its owner, or use another producer name",
+        ))
     }
 
     /// Index and term of the last entry applied.

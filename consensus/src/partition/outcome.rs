@@ -258,6 +258,8 @@ pub(super) enum BatchRefusal {
     Fenced { newest: ProducerEpoch },
     /// A later session of the producer is known (I4).
     SessionFenced,
+    /// Another principal has batches in flight under the same producer ID (A3).
+    Contested,
     /// Too many producers, none of them idle (I5).
     Quota { producers: usize },
 }
@@ -294,6 +296,13 @@ pub(super) fn refuse_batch(label: &str, header: &BatchHeader, cause: BatchRefusa
             "stop this process, or stop the other one and restart this one",
         )
         .with_unknown_outcome(),
+        BatchRefusal::Contested => Refusal::new(
+            Reason::Busy,
+            "another principal has batches in flight under this producer ID",
+            subject,
+            "retry; the producer belongs to the principal whose batch is applied first",
+        )
+        .retry_after(Duration::from_millis(50)),
         BatchRefusal::Quota { producers } => Refusal::new(
             Reason::Quota,
             format!("the partition tracks {producers} producers, and all were active in the last 10 minutes"),

@@ -49,6 +49,8 @@ pub enum CoreRequest {
         group: GroupId,
         /// The producer.
         producer: ProducerId,
+        /// The caller, which must be the producer's owner if it has one.
+        principal: bytes::Bytes,
         /// Receives the producer's state.
         reply: Reply<ProducerReport>,
     },

@@ -13,7 +13,7 @@ impl Broker {
     /// Looks up a producer's state, linearizably.
     ///
     /// # Errors
-    /// `NOT_LEADER`, `NO_LEADER` or `FENCED`; `BUSY`.
+    /// `NOT_LEADER`, `NO_LEADER` or `FENCED`; `BUSY`; `FORBIDDEN` if another principal owns the producer (protocol A3).
     pub async fn describe_producer(
         &self,
         caller: &Caller,
@@ -22,7 +22,9 @@ impl Broker {
     ) -> Result<ProducerReport, Refusal> {
         let view = self.partition(caller, Right::Publish, partition)?;
         let group = view.assignment.group;
-        let report = self.call_core(&view, |reply| CoreRequest::DescribeProducer { group, producer, reply }).await?;
+        let principal = bytes::Bytes::copy_from_slice(caller.principal.as_str().as_bytes());
+        let request = |reply| CoreRequest::DescribeProducer { group, producer, principal, reply };
+        let report = self.call_core(&view, request).await?;
         self.check_fence(&view, report.term)?;
         Ok(report)
     }

@@ -153,3 +153,19 @@ fn exactly_one_of_two_processes_with_the_same_name_wins() {
     }
     assert!(refused > 0 && chose_again > 0, "{refused} were refused at the start, {chose_again} chose twice");
 }
+
+#[test]
+fn a_name_that_belongs_to_another_principal_fails_records_without_a_retry() {
+    let taken = take_over(&mut Partition::default(), Takeover::begin(name())).expect("alone");
+    let mut producer = named(&taken);
+    let token = producer.send_record(number(1));
+    producer.poll();
+    producer.link_up(1);
+    let sent = producer.sent();
+    producer.respond(&sent[0], Err(refusal(Reason::Forbidden)));
+    let error = producer.outcome(token).expect("settled").expect_err("refused");
+    assert_eq!(error.reason(), Reason::Forbidden);
+    assert!(error.is_definite() && !error.is_retriable());
+    producer.advance(ms(5_000));
+    assert!(producer.sent().is_empty());
+}

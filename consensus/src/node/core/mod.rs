@@ -119,8 +119,8 @@ impl<P: Policy> NodeCore<P> {
             }
             NodeEvent::ReadEndOffset { ticket, group } => self.read(group, ticket, Query::EndOffset, now, out),
             NodeEvent::ReadKeyOutcome { ticket, group, key } => self.read(group, ticket, Query::Key(key), now, out),
-            NodeEvent::DescribeProducer { ticket, group, producer } => {
-                self.read(group, ticket, Query::Producer(producer), now, out);
+            NodeEvent::DescribeProducer { ticket, group, producer, principal } => {
+                self.read(group, ticket, Query::Producer(producer, principal), now, out);
             }
 
             // Peers and observers.

@@ -56,7 +56,7 @@ impl AdmissionControl {
                 Receipt { base_offset, count, duplicate_batch: true, offsets_known: true, ..Receipt::default() };
             return Ok(Accepted::Duplicate(header, receipt));
         }
-        match local.state_machine().admit_as::<P>(&header, pipeline.in_flight()) {
+        match local.state_machine().admit_as::<P>(&header, &publish.principal, pipeline.in_flight()) {
             Admission::Duplicate(receipt) => return Ok(Accepted::Duplicate(header, receipt)),
             Admission::Refuse(refusal) => return Err(refusal),
             Admission::Append => {}

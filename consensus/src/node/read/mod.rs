@@ -157,10 +157,10 @@ impl Reader {
                     return;
                 }
             },
-            Query::Producer(id) => {
+            Query::Producer(id, ref principal) => {
                 let (known, retained_since) = (state.producer(id), state.producers_evicted_through());
                 let report = ProducerReport { state: known, term, as_of, retained_since };
-                NodeEffect::ProducerAnswer { ticket, result: Ok(report) }
+                NodeEffect::ProducerAnswer { ticket, result: state.check_owner(id, principal).map(|()| report) }
             }
             Query::Offsets(query) => {
                 let result = query.answer(as_of, local).map(|response| Box::new(OffsetsReport { term, response }));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use quorate_proto::entry::KeyToResolve;
 use quorate_proto::ids::{LogIndex, ProducerId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
@@ -18,8 +19,8 @@ pub(crate) enum Query {
     EndOffset,
     /// The outcome of an idempotency key (I8).
     Key(KeyToResolve),
-    /// The state of a producer (I4).
-    Producer(ProducerId),
+    /// The state of a producer (I4), for the given principal (A3).
+    Producer(ProducerId, Bytes),
     /// The state or the history of consumer groups (G2).
     Offsets(OffsetsQuery),
 }

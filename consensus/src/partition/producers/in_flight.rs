@@ -7,6 +7,8 @@ use quorate_proto::ids::{ProducerEpoch, ProducerId, Sequence};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Receipt;
 
+use super::Owner;
+
 /// What to do with a batch that arrived at the leader.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Admission {
@@ -25,10 +27,12 @@ pub struct InFlight {
     producers: BTreeMap<ProducerId, InFlightProducer>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::partition) struct InFlightProducer {
     pub(in crate::partition) epoch: ProducerEpoch,
     pub(in crate::partition) next: Sequence,
+    /// The principal that sent these batches.
+    pub(in crate::partition) sender: Owner,
     batches: u32,
 }
 
@@ -39,15 +43,15 @@ impl InFlight {
         Self::default()
     }
 
-    /// A batch was admitted.
-    pub fn add(&mut self, header: &BatchHeader) {
+    /// A batch of `principal` was admitted.
+    pub fn add(&mut self, header: &BatchHeader, principal: &[u8]) {
         let id = &header.identity;
         if id.producer == ProducerId::NONE {
             return;
         }
         let end = header.end_sequence();
-        let entry =
-            self.producers.entry(id.producer).or_insert(InFlightProducer { epoch: id.epoch, next: end, batches: 0 });
+        let first = || InFlightProducer { epoch: id.epoch, next: end, sender: Owner::of(principal), batches: 0 };
+        let entry = self.producers.entry(id.producer).or_insert_with(first);
         if id.epoch > entry.epoch {
             (entry.epoch, entry.next) = (id.epoch, end);
         } else if id.epoch == entry.epoch {
@@ -77,7 +81,7 @@ impl InFlight {
         self.producers.is_empty()
     }
 
-    pub(in crate::partition) fn get(&self, producer: ProducerId) -> Option<InFlightProducer> {
-        self.producers.get(&producer).copied()
+    pub(in crate::partition) fn get(&self, producer: ProducerId) -> Option<&InFlightProducer> {
+        self.producers.get(&producer)
     }
 }

@@ -3,12 +3,14 @@
 //! All sessions of a named producer share one entry. Batches are ordered by (session, epoch), so a later session fences
 //! the earlier ones just as a higher epoch does. A producer with a random ID has only one session.
 //!
-//! `in_flight` tracks the batches that a leader has proposed but not applied.
+//! `in_flight` tracks the batches that a leader has proposed but not applied. `owner` binds a producer to a principal.
 
 pub(super) mod in_flight;
+mod owner;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use quorate_proto::access::is_anonymous;
 use quorate_proto::batch::BatchIdentity;
 use quorate_proto::ids::{ProducerEpoch, ProducerId, ProducerSession, Sequence};
 use quorate_proto::limits::{
@@ -17,6 +19,7 @@ use quorate_proto::limits::{
 use quorate_proto::produced_record::ProducedRecord;
 use quorate_proto::time::LogTime;
 
+pub(super) use self::owner::Owner;
 use super::expiry::ExpiryClock;
 use super::outcome::{BatchRefusal, BatchResult};
 use crate::policy::{Policy, Rule};
@@ -47,6 +50,8 @@ pub(super) struct Producer {
     pub(super) results: VecDeque<BatchResult>,
     /// Kept across sessions and epochs.
     pub(super) newest: Option<ProducedRecord>,
+    /// Kept across sessions and epochs.
+    pub(super) owner: Owner,
     /// The number of outcome ranges in `results`.
     outcome_ranges: usize,
 }
@@ -61,6 +66,7 @@ impl Producer {
             last_use,
             results: VecDeque::new(),
             newest: None,
+            owner: Owner::default(),
             outcome_ranges: 0,
         }
     }
@@ -139,6 +145,14 @@ impl Producers {
             next: tracked.next_sequence,
             newest: tracked.newest,
         })
+    }
+
+    /// The owner of a producer, if that is another principal (A3). `id` may name any of its sessions.
+    pub(super) fn other_owner(&self, id: ProducerId, principal: &[u8]) -> Option<&Owner> {
+        if is_anonymous(principal) {
+            return None;
+        }
+        self.by_id.get(&id.without_session()).map(|tracked| &tracked.owner).filter(|owner| owner.excludes(principal))
     }
 
     /// Inserts a restored producer. Returns false if it is present already.
@@ -230,8 +244,8 @@ impl Producers {
         Ok(())
     }
 
-    /// An accepted batch was applied.
-    pub(super) fn advance(&mut self, id: &BatchIdentity, result: BatchResult, now: LogTime) {
+    /// An accepted batch of `principal` was applied.
+    pub(super) fn advance(&mut self, id: &BatchIdentity, principal: &[u8], result: BatchResult, now: LogTime) {
         let (key, session) = (id.producer.without_session(), id.producer.session());
         let producer = self.by_id.entry(key).or_insert_with(|| {
             self.by_use.insert((now, key));
@@ -239,9 +253,10 @@ impl Producers {
         });
         self.weight -= producer.weight();
         if fencing_token(id) > producer.fencing_token() {
-            let (last_use, newest) = (producer.last_use, producer.newest);
-            *producer = Producer { newest, ..Producer::new(session, id.epoch, Sequence::ZERO, last_use) };
+            let (last_use, newest, owner) = (producer.last_use, producer.newest, std::mem::take(&mut producer.owner));
+            *producer = Producer { newest, owner, ..Producer::new(session, id.epoch, Sequence::ZERO, last_use) };
         }
+        producer.owner.claim(principal);
         producer.next_sequence = id.end(result.count);
         producer.newest = result.newest_record(id).or(producer.newest);
         producer.push_result(result);
@@ -300,7 +315,7 @@ mod tests {
                 log_time: now,
                 outcomes: outcomes.clone(),
             };
-            producers.advance(&identity(producer), result, now);
+            producers.advance(&identity(producer), b"", result, now);
             assert!(producers.weight <= PARTITION_RESULTS);
         }
         assert_eq!(producers.len() as u64, many, "no producer is evicted");

@@ -151,7 +151,7 @@ fn admission_accounts_for_batches_in_flight() {
     let batches: Vec<Bytes> = (0..4).map(|i| batch((1, 0, i), &[plain("x")])).collect();
     for batch in &batches[..3] {
         assert_eq!(state_machine.admit(&header(batch), &in_flight), Admission::Append);
-        in_flight.add(&header(batch));
+        in_flight.add(&header(batch), b"");
     }
     // A gap after the batches in flight.
     let far = state_machine.admit(&header(&batch((1, 0, 4), &[plain("x")])), &in_flight);
@@ -161,7 +161,7 @@ fn admission_accounts_for_batches_in_flight() {
     // A newer epoch in flight fences at once.
     let raised = batch((1, 1, 0), &[plain("y")]);
     assert_eq!(state_machine.admit(&header(&raised), &in_flight), Admission::Append);
-    in_flight.add(&header(&raised));
+    in_flight.add(&header(&raised), b"");
     let late = state_machine.admit(&header(&batches[3]), &in_flight);
     assert!(matches!(late, Admission::Refuse(refusal) if refusal.reason == Reason::ProducerFenced));
     for batch in batches[..3].iter().chain([&raised]) {
@@ -177,7 +177,7 @@ fn admission_detects_an_applied_duplicate_while_later_batches_are_in_flight() {
     let mut state_machine = partition();
     publish(&mut state_machine, (1, 0, 0), &[plain("a")]).unwrap();
     let mut in_flight = InFlight::new();
-    in_flight.add(&header(&batch((1, 0, 1), &[plain("b")])));
+    in_flight.add(&header(&batch((1, 0, 1), &[plain("b")])), b"");
     let copy = batch((1, 0, 0), &[plain("a")]);
     assert!(matches!(state_machine.admit(&header(&copy), &in_flight), Admission::Duplicate(r) if r.duplicate_batch));
     in_flight.clear();
@@ -189,7 +189,7 @@ fn a_duplicate_in_flight_does_not_lower_the_expected_sequence() {
     let state_machine = partition();
     let mut in_flight = InFlight::new();
     for i in [0, 1, 0] {
-        in_flight.add(&header(&batch((1, 0, i), &[plain("x")])));
+        in_flight.add(&header(&batch((1, 0, i), &[plain("x")])), b"");
     }
     assert_eq!(state_machine.admit(&header(&batch((1, 0, 2), &[plain("x")])), &in_flight), Admission::Append);
     in_flight.remove(&header(&batch((1, 0, 0), &[plain("x")])));

@@ -4,6 +4,7 @@ mod history;
 mod identity;
 mod key_index;
 mod key_window;
+mod owners;
 mod resolve;
 
 use bytes::Bytes;

@@ -66,9 +66,9 @@ impl PendingRequests {
                 self.keys.insert(ticket, reply);
                 NodeEvent::ReadKeyOutcome { ticket, group, key }
             }
-            CoreRequest::DescribeProducer { group, producer, reply } => {
+            CoreRequest::DescribeProducer { group, producer, principal, reply } => {
                 self.producers.insert(ticket, reply);
-                NodeEvent::DescribeProducer { ticket, group, producer }
+                NodeEvent::DescribeProducer { ticket, group, producer, principal }
             }
             CoreRequest::Offsets { mut request, reply } => {
                 request.ticket = ticket;

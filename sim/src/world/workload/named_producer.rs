@@ -134,7 +134,12 @@ impl<P: Policy> World<P> {
         let (ticket, group) = (Ticket(self.fresh_id()), call.group);
         self.application.tickets.insert((node, ticket), (stream, number, group));
         let event = match call.request {
-            TakeoverRequest::Describe(producer) => NodeEvent::DescribeProducer { ticket, group, producer },
+            TakeoverRequest::Describe(producer) => NodeEvent::DescribeProducer {
+                ticket,
+                group,
+                producer,
+                principal: bytes::Bytes::from_static(b"anonymous@sim"),
+            },
             TakeoverRequest::Fence(batch) => {
                 let deadline = self.nodes[&node].clock.read(self.now) + REQUEST_TIMEOUT;
                 publish_event(ticket, &PublishMessage::unary(group, batch), deadline)

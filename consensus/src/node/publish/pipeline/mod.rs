@@ -122,7 +122,7 @@ impl Pipeline {
     }
 
     pub(super) fn push(&mut self, request: Request) {
-        self.in_flight.add(&request.header);
+        self.in_flight.add(&request.header, &request.meta.principal);
         self.bytes += request.cost();
         self.requests += 1;
         self.queued.push_back(request);
