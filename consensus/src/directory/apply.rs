@@ -57,6 +57,8 @@ pub enum Applied {
     TopicChanged,
     /// A command for a consumer group was applied.
     ConsumerGroupChanged,
+    /// The access policy changed.
+    AccessChanged,
     /// The feature level was raised.
     Finalized,
     /// A clock jump was accepted, so expiry resumes.
@@ -108,6 +110,7 @@ impl Directory {
             CommandKind::Failover(failover) => Ok(self.record_failover(*failover)),
             CommandKind::SetDraining { node, draining } => Ok(self.set_draining(node, draining)),
             CommandKind::SetPin { group, node } => self.set_pin(group, node),
+            CommandKind::Access(change) => self.change_access(operation, &change),
             CommandKind::Finalize(level) => Ok(self.finalize(level)),
             CommandKind::AcceptTime { principal, effect, forward } => {
                 Ok(self.accept_time(at, forward, principal, effect))

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use quorate_proto::access::PolicyChange;
 use quorate_proto::control::{ChangePhase, Hello, Permit, Retention};
 use quorate_proto::convert::ConvertError;
 use quorate_proto::ids::{
@@ -163,6 +164,8 @@ pub enum CommandKind {
         /// The reason for a cancellation; otherwise empty.
         reason: String,
     },
+    /// Changes the access policy (protocol A1).
+    Access(PolicyChange),
     /// Raises the feature level. Versions that do not support it can no longer join the cluster.
     Finalize(FeatureLevel),
     /// Accepts cluster time after a clock jump (protocol W5). Adds an audit record.
@@ -268,6 +271,7 @@ impl DirectoryCommand {
                 principal: principal.clone(),
                 effect: effect.clone(),
             }),
+            CommandKind::Access(change) => Kind::Access(change.into()),
             CommandKind::Finalize(level) => Kind::Finalize(wire::FinalizeLevel { feature_level: level.get() }),
             CommandKind::AcceptTime { principal, effect, forward } => Kind::AcceptTime(wire::AcceptTime {
                 principal: principal.clone(),
@@ -387,6 +391,7 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
             Directory::decode(&raw.state).map_err(|e| CommandError::State(e.to_string()))?;
             CommandKind::Rebuild { snapshot: raw.state, principal: raw.principal, effect: raw.effect }
         }
+        Kind::Access(raw) => CommandKind::Access(raw.try_into()?),
         Kind::Finalize(raw) => CommandKind::Finalize(known_level(raw.feature_level)?),
         Kind::AcceptTime(raw) => {
             CommandKind::AcceptTime { principal: raw.principal, effect: raw.effect, forward: raw.forward }

@@ -6,11 +6,12 @@
 //! therefore refuse a request based on its state, but must not approve one.
 //!
 //! - `model`: the records. `command`, `topic_command`, `schema`: the log entries. `snapshot`: the encoded state.
-//! - `apply`: dispatches commands to `leadership`, `membership`, `topics`, `accept_time` and `rebuild`.
+//! - `apply`: dispatches commands to `leadership`, `membership`, `topics`, `access`, `accept_time` and `rebuild`.
 //! - `groups`: consumer groups, with their own records and commands.
 //! - `placement`, `key_capacity`: where a new topic goes, and whether it fits. `operations`: idempotent retries.
 
 mod accept_time;
+mod access;
 mod apply;
 mod command;
 pub(crate) mod groups;
@@ -27,7 +28,9 @@ mod topic_command;
 mod topics;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
+use quorate_proto::access::AccessPolicy;
 use quorate_proto::control::{Assignment, Assignments, PeerInfo};
 use quorate_proto::entry::FIRST_LEVEL;
 use quorate_proto::ids::{
@@ -83,6 +86,7 @@ pub struct Directory {
     partitions: BTreeMap<GroupId, Partition>,
     failovers: VecDeque<Failover>,
     operations: RecentOperations,
+    access: Arc<AccessPolicy>,
     next_task: TaskId,
     tasks: VecDeque<Task>,
     audit: VecDeque<AuditRecord>,
@@ -110,6 +114,7 @@ impl Default for Directory {
             partitions: BTreeMap::new(),
             failovers: VecDeque::new(),
             operations: RecentOperations::default(),
+            access: Arc::default(),
             next_task: TaskId(1),
             tasks: VecDeque::new(),
             audit: VecDeque::new(),

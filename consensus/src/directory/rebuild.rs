@@ -1,8 +1,8 @@
 //! Rebuilds the directory from a data node's cached copy after the observers lost their disks (protocol M5).
 //!
-//! A node receives a new copy whenever nodes, topics or members change. The copy lacks later permits, leases and
-//! releases. Every fencing counter therefore jumps beyond any value that may have been issued, so that nothing from the
-//! rebuilt directory can be mistaken for something older.
+//! A node receives a new copy whenever nodes, topics, members or the access policy change. The copy lacks later
+//! permits, leases and releases. Every fencing counter therefore jumps beyond any value that may have been issued, so
+//! that nothing from the rebuilt directory can be mistaken for something older.
 
 use bytes::Bytes;
 use quorate_proto::control::{Permit, PermitKind};
@@ -60,6 +60,7 @@ impl Directory {
         let mut advanced = self.clone();
         advanced.version = DirectoryVersion(self.version.max(own).get().saturating_add(VERSION_JUMP));
         advanced.topology_version = advanced.version;
+        advanced.reissue_access_policy();
         advanced.next_group = GroupId(self.next_group.max(newest.0.next()).get().saturating_add(ID_JUMP));
         advanced.next_replica = ReplicaId(self.next_replica.max(newest.1.next()).get().saturating_add(ID_JUMP));
         advanced.next_task = TaskId(self.next_task.get().saturating_add(ID_JUMP));

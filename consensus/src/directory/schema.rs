@@ -1,5 +1,6 @@
 //! The schema version of the observers' log, and the errors of decoding a command.
 
+use quorate_proto::access::BadAccessInput;
 use quorate_proto::convert::ConvertError;
 use quorate_proto::entry::FEATURE_LEVEL;
 use quorate_proto::ids::FeatureLevel;
@@ -25,6 +26,9 @@ pub enum CommandError {
     /// A field is missing or invalid.
     #[error("command field {0}")]
     Field(#[from] ConvertError),
+    /// A change of the access policy is invalid.
+    #[error("policy change: {0}")]
+    Access(#[from] BadAccessInput),
     /// The snapshot in a rebuild command cannot be decoded.
     #[error("rebuilt directory: {0}")]
     State(String),

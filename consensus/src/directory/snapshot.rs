@@ -1,5 +1,6 @@
 //! Encodes and decodes a snapshot of the directory: the versioned protobuf message `DirectoryState`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -77,6 +78,7 @@ impl Directory {
             feature_level: self.feature_level.get().into(),
             consumer_groups: Some(self.consumer_groups.to_wire()),
             next_task: self.next_task.get(),
+            access: self.access.version().non_zero().map(|_| self.access.as_ref().into()),
             tasks: self.tasks.iter().map(task_to_wire).collect(),
             audit: self.audit.iter().map(|record| record.encode_to_vec().into()).collect(),
             operations: self.operations.iter().map(|o| Bytes::copy_from_slice(&o.to_bytes())).collect(),
@@ -117,6 +119,7 @@ impl Directory {
             feature_level: known_level(raw.feature_level)?,
             consumer_groups: ConsumerGroups::from_wire(raw.consumer_groups.unwrap_or_default())
                 .map_err(invalid_record)?,
+            access: Arc::new(raw.access.unwrap_or_default().try_into().map_err(invalid_record)?),
             ..Self::default()
         };
         for record in raw.nodes {

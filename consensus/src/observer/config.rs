@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use quorate_proto::access::Principal;
 use quorate_proto::control::{LogIntegrity, ObserverInfo};
 use quorate_proto::ids::{ClusterId, DiskId, Incarnation, NodeId, ReplicaId};
 use quorate_proto::time::{BootTime, LogTime};
@@ -33,6 +34,8 @@ pub struct ObserverConfig {
     pub log_integrity: LogIntegrity,
     /// The last [`SaveSteadyTime`](super::ObserverEffect::SaveSteadyTime) value, unless the host has rebooted since.
     pub steady_time: Option<(LogTime, BootTime)>,
+    /// The principal that gets `admin` in a directory that has never had an admin (protocol A1).
+    pub initial_admin: Option<Principal>,
 }
 
 /// Default of [`ObserverConfig::snapshot_entries`]: a restart replays in milliseconds, the log stays below a few MiB.
@@ -56,6 +59,7 @@ impl ObserverConfig {
             disk,
             log_integrity,
             steady_time: None,
+            initial_admin: None,
         }
     }
 

@@ -1,6 +1,7 @@
 //! The inputs of an observer's core.
 
 use bytes::Bytes;
+use quorate_proto::access::PolicyChange;
 use quorate_proto::control::{ExitNotice, LastHeard, Retention, RetentionChange, SessionUp};
 use quorate_proto::ids::{
     GroupId, LogIndex, NodeId, OperationId, PartitionNo, PersistId, TaskId, Term, Ticket, TopicId,
@@ -131,6 +132,8 @@ pub enum AdminRequest {
         /// The caller, for the audit record.
         principal: String,
     },
+    /// Changes the access policy (protocol A1). The shell has checked the caller's right to do so.
+    Access(PolicyChange),
     /// Raises the feature level to the highest one that all nodes support.
     Finalize,
     /// Accepts cluster time after a clock jump (protocol W5).

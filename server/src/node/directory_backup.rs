@@ -8,6 +8,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
@@ -63,7 +64,8 @@ impl DirectoryBackup {
 
 fn save(dir: &Path, directory: &[u8]) -> io::Result<()> {
     let (path, temporary) = (dir.join(FILE), dir.join("DIRECTORY.new"));
-    let mut file = File::create(&temporary)?;
+    // The directory holds password verifiers.
+    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
     file.write_all(&FileHeader::current(FileKind::DirectorySnapshot).encode())?;
     file.write_all(&(directory.len() as u64).to_le_bytes())?;
     file.write_all(&crc32c::crc32c(directory).to_le_bytes())?;

@@ -16,7 +16,7 @@ use std::fmt;
 use self::delivery::{key_outcomes, linearizability};
 use self::durability::{acknowledged, corrupt_replicas};
 use self::leadership::{election_safety, fence_window, fenced_reads, lease_renewals, leases, permits, single_leader};
-use self::observers::directory_agreement;
+use self::observers::{access_policy, directory_agreement};
 use self::replication::{digests, log_matching, log_time, low_watermarks, offsets, replica_logs};
 use crate::time::Instant;
 
@@ -77,6 +77,8 @@ pub struct Checkers {
     pub digests: digests::Digests,
     /// Directory hashes of the observers.
     pub directory: directory_agreement::Directories,
+    /// Access policies of the observers and of the nodes.
+    pub access: access_policy::Policies,
     /// Low watermarks.
     pub low_watermarks: low_watermarks::LowWatermarks,
     /// Log times.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_consensus::observer::{ObserverConfig, ObserverCore, ObserverEvent};
 use quorate_consensus::policy::Policy;
 use quorate_consensus::timing::Timing;
+use quorate_proto::access::Principal;
 use quorate_proto::control::{LogIntegrity, ObserverInfo};
 use quorate_proto::ids::{ClusterId, DiskId, GroupId, Incarnation, LogIndex, NodeId};
 use quorate_proto::time::{BootTime, LogTime};
@@ -79,7 +80,14 @@ impl<P: Policy> ObserverNode<P> {
     }
 
     /// Starts the process from its disk.
-    pub fn start(&mut self, now: Instant, members: &[NodeId], timing: &Timing, seed: u64) {
+    pub fn start(
+        &mut self,
+        now: Instant,
+        members: &[NodeId],
+        timing: &Timing,
+        seed: u64,
+        initial_admin: Option<Principal>,
+    ) {
         self.incarnation = self.incarnation.next();
         let me = ObserverInfo {
             node: self.id,
@@ -92,6 +100,7 @@ impl<P: Policy> ObserverNode<P> {
         let mut config = ObserverConfig::new(ClusterId(7), me, members.to_vec(), seed);
         config.timing = timing.clone();
         config.snapshot_entries = 20;
+        config.initial_admin = initial_admin;
         config.disk = DiskId(u128::from(self.id.0) + 1_000_000 * u128::from(self.wipes));
         // As in a real start, an empty disk may be new or may have lost a log. The marker stays until it rejoins.
         if self.disk.group(GroupId::DIRECTORY).is_none() {

@@ -7,6 +7,8 @@ use crate::rng::SimRng;
 
 /// Coverage counters that a batch of runs must hit.
 pub(super) const REQUIRED_COVERAGE: &[&str] = &[
+    "policies enforced",
+    "last admins kept",
     "observer crashes",
     "observer pauses",
     "observer leader changes",

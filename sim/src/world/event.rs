@@ -121,6 +121,8 @@ pub(crate) enum Event {
     /// The workload looks up or resolves a key.
     LookUpKey,
     ResolveAbandoned,
+    /// An admin changes the access policy.
+    ChangeAccess,
     DuplicateKeyRequest(Box<KeyRequest>),
     ClientWake,
     /// A connection attempt of the client was refused.
@@ -176,6 +178,7 @@ impl<P: Policy> World<P> {
             Event::LookUpKey => self.look_up_key(),
             Event::ResolveAbandoned => self.resolve_abandoned(),
             Event::DuplicateKeyRequest(question) => self.send_key_request(*question),
+            Event::ChangeAccess => self.change_access(),
             Event::ClientWake => self.client_wake(),
             Event::LinkRefused(node) => self.client_link(node, false),
             Event::Replay => self.replay(),

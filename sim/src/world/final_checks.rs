@@ -71,6 +71,7 @@ impl<P: Policy> World<P> {
         self.check_caught_up();
         self.check_members();
         self.check_consumers();
+        self.check_access_converged();
         let result = match self.mode {
             Mode::Quiet => false_failovers::check(self.now, &self.coverage, PARTITIONS, OBSERVERS.len() as u64),
             _ => min_coverage::check(self.now, &self.coverage, PARTITIONS),

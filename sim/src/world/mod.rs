@@ -100,6 +100,8 @@ pub struct World<P: Policy> {
     pub(crate) application: workload::named_producer::Application,
     /// The members of the consumer groups.
     pub(crate) consumers: workload::groups::GroupWorkload,
+    /// Changes of the access policy, in the runs that have them.
+    pub(crate) access: Option<workload::access::AccessWorkload>,
     /// Node of each replica.
     pub(crate) members: BTreeMap<ReplicaId, NodeId>,
     /// Replica that each node hosts of each group.
@@ -210,6 +212,7 @@ impl<P: Policy> World<P> {
             clocks: faults::clocks::Clocks::default(),
             application: workload::named_producer::Application::default(),
             consumers: workload::groups::GroupWorkload::default(),
+            access: workload::access::AccessWorkload::for_run(mode, seed),
             members: BTreeMap::new(),
             hosted: BTreeMap::new(),
             groups: Vec::new(),
@@ -269,6 +272,9 @@ impl<P: Policy> World<P> {
             self.log(format_args!("the scenario is {scenario}"));
         }
         self.set_up_consumers();
+        if self.access.is_some() {
+            self.after(Duration::from_millis(1_500), Event::ChangeAccess);
+        }
         for (at, fault) in self.plan.faults.clone() {
             self.at(at, Event::Fault(fault));
         }

@@ -66,8 +66,9 @@ impl<P: Policy> World<P> {
         }
         let seed = self.rng.next_u64();
         let (now, timing) = (self.now, self.timing.clone());
+        let initial_admin = self.access.as_ref().map(|workload| workload.initial_admin());
         let observer = self.observer_mut(id);
-        observer.start(now, &OBSERVERS, &timing, seed);
+        observer.start(now, &OBSERVERS, &timing, seed, initial_admin);
         let incarnation = observer.incarnation;
         let free = observer.disk.free;
         self.log(format_args!("observer-{} starts, {incarnation}", id.0));
@@ -167,6 +168,7 @@ impl<P: Policy> World<P> {
             return;
         }
         let mut result = checkers.directory.at(now, id, directory);
+        result = result.and(checkers.access.applied(now, directory.access_policy()));
         for partition in directory.partitions().values() {
             for permit in partition.open_permits.iter().chain(&partition.newest_permit) {
                 let Some(node) = partition.node_of(permit.candidate) else { continue };
@@ -324,6 +326,9 @@ impl<P: Policy> World<P> {
                     let seen = self.acked_exits.entry(node).or_default();
                     *seen = (*seen).max(incarnation);
                 }
+            }
+            ObserverEffect::AdminAnswer { result: Err(refusal), .. } if refusal.message.contains("last admin") => {
+                self.coverage.count("last admins kept");
             }
             ObserverEffect::AdminAnswer { .. } | ObserverEffect::Restored { .. } => {}
             ObserverEffect::SaveSnapshot { index, term, data } => {

@@ -5,11 +5,13 @@
 //! - `leaders`: hand off, pin and drain.
 //! - `replicas`: replace a replica, or cancel the task.
 //! - `break_glass`, `rebuild`, `accept_time`: recovery operations.
+//! - `access`: change users, roles and rules.
 //! - `feature_level`: finalize an upgrade.
 //! - `explain`: collects the input of [`why`](crate::why).
 //! - `lookup`, `plan_token`: helpers for the above.
 
 pub mod accept_time;
+pub mod access;
 pub mod break_glass;
 pub mod explain;
 mod feature_level;
@@ -103,6 +105,7 @@ impl AdminHandler<'_> {
                 rebuild::execute(ctx, call, self.sessions, self.rejoin, &plan, principal)
             }
             AdminRequest::AcceptTime { plan, principal } => accept_time::execute(ctx, call, &plan, principal),
+            AdminRequest::Access(change) => access::change(ctx, call, self.sessions, change),
             AdminRequest::Finalize => feature_level::finalize(ctx, call),
         }
     }

@@ -224,6 +224,14 @@ impl<'a> Sources<'a> {
             newest.topics().count(),
             newest.partitions().len()
         )];
+        let policy = newest.access_policy();
+        if policy.has_admin() {
+            lines.push(format!(
+                "access policy of {}: {} rules; repeat any later revocation or password change",
+                policy.version(),
+                policy.rules().count()
+            ));
+        }
         let missing = newest.nodes().values().filter(|node| !self.nodes.contains_key(&node.registration.node));
         let missing: Vec<&str> = missing.map(|node| node.registration.name.as_str()).collect();
         if !missing.is_empty() {

@@ -11,6 +11,7 @@ use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1;
 
 use super::admin::accept_time::{self, TimePlan};
+use super::admin::access::InitialAdmin;
 use super::admin::break_glass::{self, BreakGlassPlan};
 use super::admin::explain::Explainer;
 use super::admin::rebuild::{self, RebuildPlan};
@@ -41,6 +42,7 @@ pub struct ObserverCore<P: Policy = Production> {
     controller: Controller,
     groups: GroupCoordinator,
     purge_timers: PurgeTimers,
+    initial_admin: InitialAdmin,
     disk: DiskHealth,
     rejoin: RejoinBarrier,
     leader_transfer: LeaderTransfer,
@@ -68,6 +70,7 @@ impl<P: Policy> ObserverCore<P> {
             controller: Controller::default(),
             groups: GroupCoordinator::default(),
             purge_timers: PurgeTimers::default(),
+            initial_admin: InitialAdmin::default(),
             disk: DiskHealth::default(),
             rejoin: RejoinBarrier::new(cfg.log_integrity, now),
             leader_transfer: LeaderTransfer::default(),

@@ -145,6 +145,7 @@ impl<P: Policy> ObserverCore<P> {
         self.controller.on_round(ctx);
         self.groups.on_round(ctx);
         self.purge_timers.on_round(ctx);
+        self.initial_admin.on_round(ctx, &self.sessions);
         self.controller.record_outages(ctx);
     }
 
@@ -262,6 +263,7 @@ impl<P: Policy> ObserverCore<P> {
 
     fn apply(&mut self, now: BootTime, entries: Vec<Entry>, out: &mut Effects) {
         let (version, topology) = (self.directory().version(), self.directory().topology_version());
+        let policy = self.directory().access_policy().version();
         let Some(last) = entries.last().map(|entry| LogIndex(entry.index)) else { return };
         for entry in entries {
             let (index, term) = (LogIndex(entry.index), Term(entry.term));
@@ -277,7 +279,7 @@ impl<P: Policy> ObserverCore<P> {
                 }
             }
         }
-        if self.directory().topology_version() != topology {
+        if self.directory().topology_version() != topology || self.directory().access_policy().version() != policy {
             self.sessions.push_assignments(&mut self.state.context(now, out));
         }
         if self.directory().version() != version {

@@ -51,6 +51,8 @@ struct Session {
     hello: Option<Box<Hello>>,
     /// Topology version of the assignments sent last.
     assigned: Option<DirectoryVersion>,
+    /// Version of the access policy in the directory sent last.
+    policy: DirectoryVersion,
     /// Version and creation time of the directory that the node has cached (protocol M5).
     cached_version: DirectoryVersion,
     cached_created_at: LogTime,
@@ -154,17 +156,21 @@ impl Sessions {
         Some(node)
     }
 
-    /// Sends the assignments, and a directory to cache, to every registered node that lacks the current topology.
+    /// Sends the assignments, and a directory to cache, to every registered node that lacks the current topology. A
+    /// node that lacks only the current access policy gets only the directory (protocol A2).
     pub fn push_assignments<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
         let topology = ctx.directory().topology_version();
+        let policy = ctx.directory().access_policy().version();
         let mut encoded: Option<Bytes> = None;
         for (ticket, session) in &mut self.open {
             let Some(hello) = &session.hello else { continue };
             let registered = ctx.directory().node(hello.node).is_some_and(|n| n.incarnation() == hello.incarnation);
-            if registered && session.assigned != Some(topology) {
-                session.assigned = Some(topology);
-                let assignments = ctx.directory().assignments_for(hello.node);
-                ctx.send(*ticket, SessionDown::Assignments(assignments));
+            if registered && (session.assigned != Some(topology) || session.policy != policy) {
+                if session.assigned.replace(topology) != Some(topology) {
+                    let assignments = ctx.directory().assignments_for(hello.node);
+                    ctx.send(*ticket, SessionDown::Assignments(assignments));
+                }
+                session.policy = policy;
                 let encoded = encoded.get_or_insert_with(|| ctx.directory().encode_for_nodes());
                 ctx.send(*ticket, SessionDown::Directory(encoded.clone()));
             }

@@ -1,6 +1,7 @@
 //! Tests of three observers together: which one decides, when, and what it sends to the data nodes.
 
 mod accept_time;
+mod access;
 mod break_glass;
 mod disk;
 mod feature_level;

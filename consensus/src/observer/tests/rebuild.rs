@@ -14,7 +14,7 @@ use crate::observer::event::AdminRequest;
 const OBSERVERS: [u64; 3] = [101, 102, 103];
 
 /// Restarts all observers on empty disks, and reconnects the data nodes.
-fn wiped(cluster: &mut TestCluster) {
+pub(super) fn wiped(cluster: &mut TestCluster) {
     for observer in OBSERVERS {
         cluster.kill(observer);
     }
@@ -30,12 +30,12 @@ fn wiped(cluster: &mut TestCluster) {
     cluster.run(MS(600));
 }
 
-fn plan(cluster: &TestCluster) -> Result<crate::observer::RebuildPlan, Reason> {
+pub(super) fn plan(cluster: &TestCluster) -> Result<crate::observer::RebuildPlan, Reason> {
     let leader = cluster.leader().expect("leads");
     cluster.cores[&leader].rebuild_plan(cluster.now).map_err(|refusal| refusal.reason)
 }
 
-fn rebuild(cluster: &mut TestCluster, plan: &str) -> Result<(), Reason> {
+pub(super) fn rebuild(cluster: &mut TestCluster, plan: &str) -> Result<(), Reason> {
     let request = AdminRequest::Rebuild { plan: plan.to_owned(), principal: "a test".to_owned() };
     let ticket = cluster.send_admin(&request);
     cluster.run_until("an answer", |w| w.admin.contains_key(&ticket));

@@ -12,7 +12,7 @@ pub const NAME: &str = "the newest directory is rebuilt";
 /// Compares the rebuilt directory with the copies that the data nodes had at that instant.
 ///
 /// # Errors
-/// Its topics or members differ from the newest copy.
+/// Its topics, access rules or members differ from the newest copy.
 pub fn check(
     now: Instant,
     rebuilt: &Directory,
@@ -24,6 +24,9 @@ pub fn check(
     let wrong = |what: String| Err(Violation::new(NAME, now, what));
     if !rebuilt.topics().eq(newest.topics()) {
         return wrong(format!("its topics differ from those cached on {node}"));
+    }
+    if rebuilt.access_policy().rules().ne(newest.access_policy().rules()) {
+        return wrong(format!("its access rules differ from those cached on {node}"));
     }
     for (group, known) in newest.partitions() {
         let members = rebuilt.partition(*group).map(|partition| (&partition.replicas, partition.config_version));

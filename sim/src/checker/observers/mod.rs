@@ -1,5 +1,6 @@
 //! Invariants of the observers' directory and admin calls.
 
+pub mod access_policy;
 pub mod admin_calls;
 pub mod directory_agreement;
 pub mod directory_rebuild;

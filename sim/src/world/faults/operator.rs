@@ -46,6 +46,7 @@ impl<P: Policy> World<P> {
         self.checkers.directory = Default::default();
         self.checkers.renewals = Default::default();
         self.checkers.groups.on_directory_lost();
+        self.checkers.access.directory_lost();
         self.operator = Some(Operator { plan: None, rebuild_pending: true });
         self.after(down, Event::OperatorStep);
     }

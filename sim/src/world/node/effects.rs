@@ -59,7 +59,12 @@ impl<P: Policy> World<P> {
             NodeEffect::KeyAnswer { ticket, result } => self.send_key_response(id, ticket, result),
             NodeEffect::OffsetsAnswer { ticket, result } => self.on_offsets_answer(id, ticket, result),
             NodeEffect::ProducerAnswer { ticket, result } => self.on_describe_producer_response(id, ticket, result),
-            NodeEffect::Peers(_) | NodeEffect::AccessPolicy(_) => {}
+            NodeEffect::Peers(_) => {}
+            NodeEffect::AccessPolicy(policy) => {
+                self.coverage.count("policies enforced");
+                let result = self.checkers.access.enforces(self.now, id, policy);
+                self.check(result);
+            }
             NodeEffect::StoreDirectory(directory) => self.node_mut(id).directory = directory,
             NodeEffect::Retire { group, replica } => {
                 self.coverage.count("replicas retired");

@@ -23,6 +23,7 @@ impl<P: Policy> World<P> {
         let effects = node.start(now, &OBSERVERS, &timing, seed);
         let incarnation = node.incarnation;
         self.log(format_args!("node-{} starts, {incarnation}", id.0));
+        self.checkers.access.node_started(id);
         let logs = &mut self.checkers.logs;
         for (group, log) in self.nodes[&id].disk.groups() {
             let entries = log.entries.values().map(|entry| (LogIndex(entry.index), Term(entry.term)));
