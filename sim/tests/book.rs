@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
 /// First letters of the protocol's rule families, such as `W` in `W1`.
-const RULE_FAMILIES: &str = "BCFGHILMPRSVW";
+const RULE_FAMILIES: &str = "ABCFGHILMPRSVW";
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").to_owned()
