@@ -40,7 +40,9 @@ fn leave(role: &str, member: &str) -> PolicyChange {
 
 fn verifiers(fill: u8) -> PasswordVerifiers {
     let bytes = |len| Bytes::from(vec![fill; len]);
-    let of = |len| ScramVerifier { iterations: 4_096, salt: bytes(16), stored_key: bytes(len), server_key: bytes(len) };
+    // A salt is no secret, so it gets other bytes than the keys.
+    let salt = Bytes::from(vec![!fill; 16]);
+    let of = |len| ScramVerifier { iterations: 4_096, salt: salt.clone(), stored_key: bytes(len), server_key: bytes(len) };
     PasswordVerifiers { sha256: of(32), sha512: of(64) }
 }
 
