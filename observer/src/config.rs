@@ -10,6 +10,7 @@ use quorate_host::config::{LoadedTls, TlsSettings};
 use quorate_host::security::{JwtSettings, Security};
 use quorate_host::space::Disks;
 use quorate_host::tls::Identity;
+use quorate_proto::access::Principal;
 use quorate_proto::address::check_address;
 use quorate_proto::ids::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -65,6 +66,8 @@ pub struct ObserverConfig {
     pub tls: TlsSettings,
     /// The issuer whose JSON Web Tokens are accepted. Unset = none.
     pub jwt: JwtSettings,
+    /// The principal that gets `admin` at the first secure start of the directory (protocol A1). Ignored without `tls`.
+    pub initial_admin: Option<String>,
     /// The log file. If unset, logs go to standard error.
     pub log_file: Option<PathBuf>,
     /// The log filter, in the syntax of `RUST_LOG`.
@@ -106,6 +109,7 @@ impl Default for ObserverConfig {
             allow_plaintext: false,
             tls: TlsSettings::default(),
             jwt: JwtSettings::default(),
+            initial_admin: None,
             log_file: None,
             log_filter: String::from("info"),
             snapshot_entries: quorate_consensus::observer::SNAPSHOT_ENTRIES,
@@ -156,6 +160,9 @@ impl ObserverConfig {
         }
         let listeners = [("listen", self.listen), ("peer_listen", self.peer_listen)];
         errors.extend(self.tls.validate(listeners, self.allow_plaintext));
+        if let Some(Err(bad)) = self.initial_admin.as_deref().map(str::parse::<Principal>) {
+            errors.push(format!("initial_admin: {bad}"));
+        }
         if self.listen.port() != 0 && self.listen == self.peer_listen {
             errors.push(format!("listen and peer_listen are both {}", self.listen));
         }
@@ -176,6 +183,12 @@ impl ObserverConfig {
         } else {
             Err(ObserverError::Config(errors.join("; ")))
         }
+    }
+
+    /// The principal of `initial_admin`, if it is valid and the cluster is secure.
+    #[must_use]
+    pub fn initial_admin(&self) -> Option<Principal> {
+        self.initial_admin.as_ref().filter(|_| self.tls.is_enabled())?.parse().ok()
     }
 
     /// Creates the state for authenticating and authorizing clients, and loads the keys of `[jwt]`.
@@ -284,5 +297,13 @@ mod tests {
     #[test]
     fn unknown_keys_are_errors() {
         assert!(toml::from_str::<ObserverConfig>("node_idd = 1").is_err());
+    }
+
+    #[test]
+    fn the_initial_admin_must_be_a_principal_and_is_ignored_without_tls() {
+        let with = |name: &str| ObserverConfig { initial_admin: Some(name.to_owned()), ..valid() };
+        assert!(with("role:ops").validate().expect_err("a role").to_string().contains("initial_admin"));
+        with("admin").validate().expect("valid");
+        assert_eq!(with("admin").initial_admin(), None);
     }
 }

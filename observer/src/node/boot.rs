@@ -84,6 +84,7 @@ pub(super) fn boot(
     let routes = RoutePublisher::new(&core, clock.now());
     let shell = Shell {
         security,
+        policy_version: quorate_proto::ids::DirectoryVersion::ZERO,
         core,
         clock,
         wal,
@@ -221,6 +222,7 @@ fn build_core(
     core_config.snapshot_entries = config.snapshot_entries;
     core_config.space_thresholds = config.space_thresholds();
     core_config.disk = data_dir.identity().disk;
+    core_config.initial_admin = config.initial_admin();
     core_config.log_integrity = integrity;
     core_config.steady_time = steady_time(config, data_dir).read();
     let data = snapshot.as_ref().map(|s| s.data.as_ref());

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::config::ObserverConfig;
 use crate::event::ShellEvent;
-use crate::services::{requirement, CoreHandle, DirectoryService, GroupsService, SessionService};
+use crate::services::{requirement, CoreHandle, DirectoryService, GroupsService, SecurityService, SessionService};
 
 /// The maximum number of concurrent calls on one connection. It bounds the pending requests of one client.
 const MAX_CONCURRENT_STREAMS: u32 = 1_024;
@@ -50,6 +50,7 @@ pub(super) fn start(services: Services<'_>) {
             .with_service_name("quorate.v1.Directory")
             .with_service_name("quorate.v1.Admin")
             .with_service_name("quorate.v1.Groups")
+            .with_service_name("quorate.v1.Security")
             .with_service_name("grpc.health.v1.Health")
     };
     let router = server()
@@ -60,6 +61,7 @@ pub(super) fn start(services: Services<'_>) {
         .add_service(directory)
         .add_service(admin)
         .add_service(GroupsService::server(core.clone()))
+        .add_service(SecurityService::server(core.clone()))
         .add_service(SessionService::server(core))
         .add_service(health_service)
         .add_service(reflection().build_v1().expect("the generated descriptors are valid"))

@@ -15,7 +15,7 @@ use quorate_host::space::DiskSpaceSampler;
 use quorate_host::transport::Transport;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
 use quorate_proto::control::{DiskSpace, LogIntegrity, SessionDown};
-use quorate_proto::ids::{Incarnation, NodeId, Ticket};
+use quorate_proto::ids::{DirectoryVersion, Incarnation, NodeId, Ticket};
 use quorate_proto::internal;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
@@ -53,6 +53,8 @@ pub(super) struct Shell {
     pub transport: Transport,
     pub config: Arc<ObserverConfig>,
     pub security: quorate_host::security::Security,
+    /// The version of the access policy that `security` enforces.
+    pub policy_version: DirectoryVersion,
     pub metrics: Metrics,
     /// Measures free disk space and manages the ballast (protocol B5).
     pub disk_monitor: DiskSpaceSampler,
@@ -79,11 +81,21 @@ impl Shell {
     fn dispatch(&mut self, event: ObserverEvent) {
         let now = self.clock.now();
         self.core.handle(now, event, &mut self.effects);
+        self.publish_policy();
         let mut effects = std::mem::take(&mut self.effects);
         for effect in effects.drain(..) {
             self.execute(effect);
         }
         self.effects = effects;
+    }
+
+    /// Enforces a newly applied access policy. This precedes the effects, which include the answer to the change.
+    fn publish_policy(&mut self) {
+        let policy = self.core.directory().access_policy();
+        if policy.version() > self.policy_version {
+            self.policy_version = policy.version();
+            self.security.set_policy(std::sync::Arc::clone(policy));
+        }
     }
 
     fn ticket(&mut self) -> Ticket {

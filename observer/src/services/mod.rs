@@ -5,6 +5,7 @@ mod directory;
 mod explain;
 mod groups;
 mod requirements;
+mod security;
 mod session;
 mod tasks;
 mod topics;
@@ -23,6 +24,7 @@ pub use crate::event::{CoreQuery, OpenedMemberStream, OpenedSession, Request};
 pub use directory::DirectoryService;
 pub use groups::GroupsService;
 pub use requirements::requirement;
+pub use security::SecurityService;
 pub use session::SessionService;
 
 use crate::config::ObserverConfig;

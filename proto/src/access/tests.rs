@@ -42,7 +42,8 @@ fn verifiers(fill: u8) -> PasswordVerifiers {
     let bytes = |len| Bytes::from(vec![fill; len]);
     // A salt is no secret, so it gets other bytes than the keys.
     let salt = Bytes::from(vec![!fill; 16]);
-    let of = |len| ScramVerifier { iterations: 4_096, salt: salt.clone(), stored_key: bytes(len), server_key: bytes(len) };
+    let of =
+        |len| ScramVerifier { iterations: 4_096, salt: salt.clone(), stored_key: bytes(len), server_key: bytes(len) };
     PasswordVerifiers { sha256: of(32), sha512: of(64) }
 }
 

@@ -6,7 +6,7 @@ use quorate_proto::ids::ProducerId;
 use quorate_proto::refusal::Refusal;
 
 use super::core_request::CoreRequest;
-use super::request::{Caller, PartitionRef};
+use super::request::{entry_name, Caller, PartitionRef};
 use super::Broker;
 
 impl Broker {
@@ -22,7 +22,7 @@ impl Broker {
     ) -> Result<ProducerReport, Refusal> {
         let view = self.partition(caller, Right::Publish, partition)?;
         let group = view.assignment.group;
-        let principal = bytes::Bytes::copy_from_slice(caller.principal.as_str().as_bytes());
+        let principal = entry_name(caller.access.principal().as_str());
         let request = |reply| CoreRequest::DescribeProducer { group, producer, principal, reply };
         let report = self.call_core(&view, request).await?;
         self.check_fence(&view, report.term)?;

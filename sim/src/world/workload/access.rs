@@ -30,7 +30,7 @@ impl AccessWorkload {
 
     fn next_change(&mut self) -> PolicyChange {
         let rng = &mut self.rng;
-        let (user, role) = (principal(rng.pick(&["kim", "lee"])), "ops".parse().expect("a role"));
+        let (user, role) = (principal(rng.pick::<&str>(&["kim", "lee"])), "ops".parse().expect("a role"));
         let subject = rng.pick(&["kim", "lee", "role:ops"]).parse().expect("a subject");
         let right = *rng.pick(&[Right::Admin, Right::Admin, Right::Operate]);
         let rules = vec![AclRule::new(subject, right, ResourcePattern::cluster()).expect("a rule")];
