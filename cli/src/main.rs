@@ -6,6 +6,7 @@
 
 mod commands;
 mod dev;
+mod provision;
 mod support;
 
 use std::process::ExitCode;

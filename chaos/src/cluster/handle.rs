@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use quorate_client::Client;
 use rustix::process::Signal;
 
-use super::view::connect;
 use super::{POLL, WAIT_TIMEOUT};
 use crate::cluster::layout::{FileLayout, Hosts, PortLayout, ReservedPorts};
 use crate::cluster::network::Networks;
@@ -35,11 +34,13 @@ pub struct LaunchOptions {
     pub binary: PathBuf,
     /// The value of `quorate dev --wal-size`.
     pub wal_size: String,
+    /// Whether to pass `--secure`.
+    pub secure: bool,
 }
 
 impl From<&Path> for LaunchOptions {
     fn from(binary: &Path) -> Self {
-        Self { binary: binary.to_owned(), wal_size: DEV_WAL_SIZE.to_owned() }
+        Self { binary: binary.to_owned(), wal_size: DEV_WAL_SIZE.to_owned(), secure: false }
     }
 }
 
@@ -49,6 +50,7 @@ impl From<&Path> for LaunchOptions {
 pub struct Cluster {
     binary: PathBuf,
     wal_size: String,
+    secure: bool,
     ports: ReservedPorts,
     files: FileLayout,
     _temporary: Option<tempfile::TempDir>,
@@ -147,7 +149,7 @@ impl Cluster {
     }
 
     fn not_started(
-        LaunchOptions { binary, wal_size }: LaunchOptions,
+        LaunchOptions { binary, wal_size, secure }: LaunchOptions,
         files: FileLayout,
         temporary: Option<tempfile::TempDir>,
         restart_observers: &'static str,
@@ -156,6 +158,7 @@ impl Cluster {
         Ok(Self {
             binary,
             wal_size,
+            secure,
             ports,
             files,
             _temporary: temporary,
@@ -174,14 +177,14 @@ impl Cluster {
     ///
     /// # Errors
     /// The cluster did not start.
-    pub fn start_in(binary: &Path, directory: &Path) -> Result<Self, Error> {
+    pub fn start_in(launch: impl Into<LaunchOptions>, directory: &Path) -> Result<Self, Error> {
         let failed = |e: std::io::Error| Error::new(format!("{}: {e}", directory.display()));
         match std::fs::remove_dir_all(directory) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(failed(e)),
             _ => {}
         }
         std::fs::create_dir_all(directory).map_err(failed)?;
-        let mut cluster = Self::not_started(binary.into(), FileLayout::new(directory.join("data")), None, "never")?;
+        let mut cluster = Self::not_started(launch.into(), FileLayout::new(directory.join("data")), None, "never")?;
         cluster.restart()?;
         Ok(cluster)
     }
@@ -261,17 +264,21 @@ impl Cluster {
         command.arg("--port-base").arg(self.ports.ports.base.to_string());
         command.arg("--restart-observers").arg(self.restart_observers);
         command.arg("--wal-size").arg(&self.wal_size);
+        command.args(self.secure.then_some("--secure"));
         if let Some(networks) = &self.networks {
             command.arg("--hosts").arg(networks.hosts());
         }
         command
     }
 
-    /// A `quorate` command that connects to this cluster.
+    /// A `quorate` command that connects to this cluster, as its admin if it is secure.
     #[must_use]
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.binary);
         command.env("QUORATE_OBSERVERS", self.observers().join(",")).stdin(Stdio::null());
+        if self.secure {
+            command.env("QUORATE_PROFILE", self.files.admin_profile());
+        }
         command
     }
 
@@ -330,12 +337,13 @@ impl Cluster {
         self.networks.as_ref()
     }
 
-    /// A new client.
+    /// A new client. In a secure cluster it is the admin.
     ///
     /// # Errors
     /// No observer answers.
     pub async fn client(&self) -> Result<Client, Error> {
-        connect(&self.observers()).await
+        let builder = Client::builder().observers(self.observers()).client_id("chaos");
+        builder.security(self.files.admin_security()?).build().await.map_err(|e| Error::new(e.to_string()))
     }
 
     /// The process ID of `quorate dev`.

@@ -5,7 +5,10 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
+use quorate_client::{Profile, SecurityConfig};
 use rustix::fs::{flock, FlockOperation};
+
+use crate::Error;
 
 /// The number of data nodes, and of observers, in a development cluster.
 pub const NODES: u64 = 3;
@@ -188,6 +191,42 @@ impl FileLayout {
     #[must_use]
     pub fn lock(&self) -> PathBuf {
         self.root.join("lock")
+    }
+
+    /// The folder with the CA of a secure cluster.
+    #[must_use]
+    pub fn ca(&self) -> PathBuf {
+        self.root.join("ca")
+    }
+
+    /// Whether the cluster was created with `--secure`.
+    #[must_use]
+    pub fn is_secure(&self) -> bool {
+        self.ca().exists()
+    }
+
+    /// The folder with the certificate and key of a process or a user.
+    #[must_use]
+    pub fn certificates(&self, name: &str) -> PathBuf {
+        self.root.join("tls").join(name)
+    }
+
+    /// The profile of the user `admin` in a secure cluster.
+    #[must_use]
+    pub fn admin_profile(&self) -> PathBuf {
+        self.certificates("admin").join("profile.toml")
+    }
+
+    /// The admin's credentials, or none if the cluster is not secure.
+    ///
+    /// # Errors
+    /// The profile or its certificate cannot be read.
+    pub fn admin_security(&self) -> Result<SecurityConfig, Error> {
+        if !self.is_secure() {
+            return Ok(SecurityConfig::default());
+        }
+        let security = Profile::read(&self.admin_profile()).and_then(|profile| profile.security());
+        security.map_err(|error| Error::new(error.to_string()))
     }
 
     /// A process's configuration file. `name` is `node-1` or `observer-2`, for example.

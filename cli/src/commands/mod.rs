@@ -8,6 +8,7 @@
 
 mod audit;
 mod bench;
+mod cert;
 mod chaos;
 mod cluster;
 mod config;
@@ -110,6 +111,9 @@ enum Command {
     Resolve(outcome::KeyArgs),
     /// Show who published a record, and what each consumer group did with it
     Trace(trace::TraceArgs),
+    /// Issue and inspect certificates
+    #[command(subcommand)]
+    Cert(cert::CertCommand),
     /// Manage the cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -144,7 +148,15 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
         quorate_host::telemetry::init_logs(&quorate_host::telemetry::LogTarget::Stderr, filter)
             .map_err(|error| CliError::usage(error.to_string()))?;
     }
-    if !is_node && !matches!(command, Command::Dev(_) | Command::Config(_) | Command::Completion { .. }) {
+    if !is_node
+        && !matches!(
+            command,
+            Command::Dev(_)
+                | Command::Cluster(cluster::ClusterCommand::Init(_))
+                | Command::Config(_)
+                | Command::Completion { .. }
+        )
+    {
         for address in &global.observers {
             check_address(address)
                 .map_err(|fault| CliError::usage(format!("--observers or QUORATE_OBSERVERS: {fault}")))?;
@@ -173,6 +185,7 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
         Command::Outcome(args) => block_on(outcome::outcome(args, global, output)),
         Command::Resolve(args) => block_on(outcome::resolve(args, global, output)),
         Command::Trace(args) => block_on(trace::run(args, global, output)),
+        Command::Cert(command) => cert::run(&command, output),
         Command::Cluster(command) => block_on(cluster::run(command, global, output)),
         Command::Verify(args) => match &args.data_dir {
             Some(dir) => verify::offline(dir, args.wal_dir.as_deref(), output),

@@ -13,6 +13,7 @@ Ctrl-C stops every process. The data is kept for the next start.
 
 Examples:
   quorate dev
+  quorate dev --secure --data quorate-secure
   quorate dev --data /tmp/second --port-base 7400")]
 pub struct DevArgs {
     /// Directory for all data and logs; created if it is missing
@@ -21,6 +22,9 @@ pub struct DevArgs {
     /// First of the 60 ports that the cluster uses
     #[arg(long, default_value_t = quorate_chaos::cluster::layout::DEFAULT_BASE_PORT)]
     pub port_base: u16,
+    /// Use TLS, authentication and ACLs, as a production cluster does
+    #[arg(long)]
+    pub secure: bool,
     /// Delay before an observer that has exited is restarted, or `never`
     #[arg(long, value_name = "DELAY", default_value = "20s", value_parser = parse_restart_delay)]
     pub restart_observers: RestartDelay,

@@ -15,6 +15,7 @@ pub fn show(setup: &Setup, state: &ClusterState, elapsed: Duration, output: &Out
             "schema": "quorate.dev.v1",
             "data": setup.display_path,
             "observers": setup.ports.observers(),
+            "profile": setup.profile(),
             "topic": TOPIC,
             "started_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
         }));
@@ -77,7 +78,11 @@ fn diagram(setup: &Setup, state: &ClusterState, elapsed: Duration) -> Vec<String
 
 fn commands(program: &str, setup: &Setup, state: &ClusterState) -> Vec<String> {
     let mut lines = vec!["Next, in another terminal:".to_owned(), String::new()];
-    if setup.ports != PortLayout::default() {
+    if let Some(profile) = setup.profile() {
+        lines.push("  # connect as the user `admin`, by its certificate".to_owned());
+        lines.push(format!("  export QUORATE_PROFILE={}", profile.display()));
+        lines.push(format!("  {program} whoami"));
+    } else if setup.ports != PortLayout::default() {
         lines.push(format!("  export QUORATE_OBSERVERS={}", setup.ports.observers().join(",")));
         lines.push(String::new());
     }

@@ -1,10 +1,11 @@
 //! `quorate dev`: runs a whole cluster on this machine as separate processes, until Ctrl-C.
 //!
-//! `setup` prepares the directory, `processes` runs the nodes, `ready` waits until they serve, and `banner` prints the
-//! result.
+//! `setup` and `certificates` prepare the directory, `processes` runs the nodes, `ready` waits until they serve, and
+//! `banner` prints the result.
 
 mod args;
 mod banner;
+mod certificates;
 mod processes;
 mod ready;
 mod setup;

@@ -13,6 +13,7 @@ use rand::Rng;
 use rustix::fs::{flock, FlockOperation};
 
 use super::args::DevArgs;
+use crate::provision;
 use crate::support::error::CliError;
 
 /// Version of the directory's layout.
@@ -46,17 +47,31 @@ impl Setup {
         let hosts = if args.hosts.is_empty() { Hosts::Loopback } else { Hosts::Namespaces };
         let ports = PortLayout { base: args.port_base, hosts };
         check_ports(ports)?;
+        if marker.is_some() && files.is_secure() != args.secure {
+            let (was, fix) = if args.secure { ("without", "leave it out") } else { ("with", "add it") };
+            let path = display_path.display();
+            return Err(CliError::usage(format!(
+                "{path} was created {was} --secure; {fix}, or choose another with --data"
+            )));
+        }
         let cluster = match marker {
             Some(cluster) => cluster,
             None => write_marker(&files).map_err(|e| io("cannot write to", e))?,
         };
         fs::create_dir_all(files.root.join("logs")).map_err(|e| io("cannot write to", e))?;
+        if args.secure {
+            super::certificates::prepare(&files, ports, cluster)?;
+        }
         write_orders(&files).map_err(|e| io("cannot write to", e))?;
         for id in 1..=NODES {
-            let write = |name: String, text: String| fs::write(files.config(&name), text);
+            let write = |name: String, text: String| {
+                let tls = if args.secure { provision::tls_table(&files.certificates(&name)) } else { String::new() };
+                fs::write(files.config(&name), text + &tls)
+            };
+            let admin = if args.secure { format!("initial_admin = \"{}\"\n", provision::ADMIN) } else { String::new() };
             write(format!("node-{id}"), node_config(&files, ports, cluster, id, &args.wal_size))
                 .map_err(|e| io("cannot write to", e))?;
-            write(format!("observer-{id}"), observer_config(&files, ports, cluster, id))
+            write(format!("observer-{id}"), observer_config(&files, ports, cluster, id) + &admin)
                 .map_err(|e| io("cannot write to", e))?;
         }
         let parent_pipe = ParentPipe::new().map_err(|e| CliError::error(format!("cannot create a pipe: {e}")))?;
@@ -67,6 +82,11 @@ impl Setup {
     /// The log directory, for display.
     pub fn logs(&self) -> String {
         self.display_path.join("logs").display().to_string()
+    }
+
+    /// The path of the admin's profile, for display. `None` unless the cluster is secure.
+    pub fn profile(&self) -> Option<PathBuf> {
+        self.files.is_secure().then(|| FileLayout::new(&self.display_path).admin_profile())
     }
 
     /// The path of the sample rows, for display.
@@ -242,6 +262,7 @@ mod tests {
             restart_observers: crate::dev::args::RestartDelay(None),
             wal_size: "dev".to_owned(),
             hosts: Vec::new(),
+            secure: false,
         }
     }
 
@@ -256,6 +277,8 @@ mod tests {
         drop(first);
         let again = Setup::prepare(&args).map_err(|_| "refused").expect("prepares again");
         assert_eq!(fs::read_to_string(again.files.marker()).expect("marker"), id);
+        drop(again);
+        assert!(Setup::prepare(&DevArgs { secure: true, ..args }).is_err(), "a directory keeps its mode");
     }
 
     #[test]

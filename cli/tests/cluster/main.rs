@@ -20,6 +20,7 @@ mod metrics;
 mod observer_recovery;
 mod python;
 mod repair;
+mod security;
 mod tutorial;
 mod upgrade;
 mod wal_damage;

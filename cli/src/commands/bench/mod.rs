@@ -84,7 +84,7 @@ async fn target(private: bool, wal_size: &str, global: &GlobalArgs, output: &Out
         return Ok(Target::Running(local));
     }
     let binary = std::env::current_exe().map_err(|e| CliError::error(format!("cannot locate this binary: {e}")))?;
-    Ok(Target::Private(LaunchOptions { binary, wal_size: wal_size.to_owned() }))
+    Ok(Target::Private(LaunchOptions { binary, wal_size: wal_size.to_owned(), secure: false }))
 }
 
 async fn measure(

@@ -1,4 +1,6 @@
-//! `quorate cluster`: finalizes an upgrade, and accepts a clock jump.
+//! `quorate cluster`: creates a cluster's files, finalizes an upgrade, and accepts a clock jump.
+
+mod init;
 
 use std::process::ExitCode;
 
@@ -13,6 +15,8 @@ use crate::support::time::format_timestamp;
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
+    /// Write the certificates and configuration files of a new secure cluster
+    Init(init::InitArgs),
     /// Finish an upgrade by raising the feature level; this cannot be undone
     #[command(after_help = "\
 Until then, the cluster writes nothing that the older version cannot read, so you can downgrade
@@ -32,6 +36,7 @@ Without --plan, this only shows the time and a plan token. Follow docs/runbooks/
 
 pub async fn run(command: ClusterCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     match command {
+        ClusterCommand::Init(args) => init::run(&args, global, output),
         ClusterCommand::Finalize => finalize(global, output).await,
         ClusterCommand::AcceptTime { plan } => accept_time(plan.as_deref(), global, output).await,
     }

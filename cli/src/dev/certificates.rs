@@ -1,0 +1,33 @@
+//! The CA, certificates and admin profile of `quorate dev --secure`.
+
+use quorate_chaos::cluster::layout::{FileLayout, PortLayout, NODES};
+use quorate_proto::ids::{ClusterId, NodeId};
+use quorate_tls::issue::Authority;
+use quorate_tls::Identity;
+
+use crate::provision::{CaFolder, Role, ADMIN, CA_CERT, CA_KEY, CA_VALIDITY, CERT_VALIDITY};
+use crate::support::error::CliError;
+
+/// Creates the CA unless it exists, and issues new certificates, because the addresses may have changed.
+pub fn prepare(files: &FileLayout, ports: PortLayout, cluster: ClusterId) -> Result<(), CliError> {
+    let folder = files.ca();
+    let authority = if folder.join(CA_KEY).exists() && folder.join(CA_CERT).exists() {
+        Authority::load(&folder.join(CA_CERT), &folder.join(CA_KEY))?
+    } else {
+        Authority::create(cluster, CA_VALIDITY)?
+    };
+    let ca = CaFolder::new(authority, cluster, ports.observers());
+    ca.write(&folder)?;
+    for id in 1..=NODES {
+        for (role, identity, address) in [
+            (Role::Node, Identity::node(cluster, NodeId(id)), ports.node(id)),
+            (Role::Observer, Identity::observer(cluster, NodeId(id)), ports.observer(id)),
+        ] {
+            let hosts = [address.ip().to_string(), "localhost".to_owned()];
+            ca.issue(&identity, &hosts, CERT_VALIDITY, &files.certificates(&role.name(id)))?;
+        }
+    }
+    let admin = Identity::user(cluster, ADMIN).expect("the name is valid");
+    ca.issue(&admin, &[], CERT_VALIDITY, &files.certificates(ADMIN))?;
+    ca.write_profile(&files.certificates(ADMIN)).map(drop)
+}

@@ -1,0 +1,4 @@
+//! Secure clusters: TLS, authentication, ACLs and the audit log.
+
+mod fixture;
+mod setup;
