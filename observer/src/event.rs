@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::config::ObserverConfig;
 use crate::files::SnapshotFile;
-use crate::routes::ClientInfo;
+use crate::routes::{ClientInfo, RouteFilter};
 
 /// An event for the observer's event loop.
 pub(crate) enum ShellEvent {
@@ -77,8 +77,8 @@ pub enum Request {
     Admin(AdminRequest, oneshot::Sender<Result<(), Refusal>>),
     /// Previews the reset of a consumer group.
     PlanGroupReset(Box<v1::ResetGroupRequest>, oneshot::Sender<Result<v1::ResetGroupResponse, Refusal>>),
-    /// A client subscribes to the routes of these topics, or of all topics if the list is empty.
-    Watch(ClientInfo, Vec<String>, oneshot::Sender<Result<mpsc::Receiver<v1::Routes>, Refusal>>),
+    /// A client subscribes to the routes that pass this filter.
+    Watch(ClientInfo, RouteFilter, oneshot::Sender<Result<mpsc::Receiver<v1::Routes>, Refusal>>),
     /// Lists the clients that watch routes.
     ListClients(oneshot::Sender<Vec<v1::ClientsOfVersion>>),
     /// Runs a read-only query.

@@ -1,11 +1,16 @@
 //! The routing table that clients watch: a full snapshot first, then deltas. Every observer serves it from its applied
 //! directory. Each message carries the directory version, and clients ignore older ones.
+//!
+//! A client gets only the topics that it may describe. The policy is part of the table, so that two observers send a
+//! client the same topics at the same version.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_consensus::directory::{Directory, Route, Topic};
 use quorate_consensus::observer::ObserverCore;
+use quorate_proto::access::{AccessPolicy, Principal, Resource, Right};
 use quorate_proto::ids::{NodeId, TopicId};
 use quorate_proto::slot::{SLOT_COUNT, SLOT_HASH};
 use quorate_proto::time::BootTime;
@@ -29,6 +34,43 @@ pub struct RouteTable {
     nodes: BTreeMap<NodeId, v1::Node>,
     topics: BTreeMap<TopicId, v1::TopicRoute>,
     leader: (u64, String),
+    policy: Arc<AccessPolicy>,
+}
+
+/// The part of the table that one watcher gets.
+#[derive(Clone, Debug, Default)]
+pub struct RouteFilter {
+    /// Full names of the topics that the client has asked for; empty = all.
+    pub topics: Vec<String>,
+    /// The caller. `None` in a plaintext cluster.
+    pub principal: Option<Principal>,
+}
+
+impl RouteFilter {
+    fn sees_topic(&self, policy: &AccessPolicy, name: &String) -> bool {
+        (self.topics.is_empty() || self.topics.contains(name))
+            && self.principal.as_ref().is_none_or(|who| policy.allows(who, Right::Describe, Resource::Topic(name)))
+    }
+
+    /// A caller without any right has no use for the addresses of the data nodes.
+    fn sees_nodes(&self, policy: &AccessPolicy) -> bool {
+        self.principal.as_ref().is_none_or(|who| who.is_recovery() || policy.rules_for(who).next().is_some())
+    }
+
+    /// Whether a change of the policy needs a full message. If the observer has skipped a version, another one may have
+    /// told the client of a revocation that was undone since.
+    fn needs_full(&self, older: &RouteTable, newer: &RouteTable) -> bool {
+        let (before, after) = (&older.policy, &newer.policy);
+        let Some(who) = self.principal.as_ref().filter(|_| before.version() != after.version()) else { return false };
+        newer.version > older.version + 1 || !before.rules_for(who).eq(after.rules_for(who))
+    }
+}
+
+/// What differs between two tables.
+struct Changes<'a> {
+    nodes: Vec<&'a v1::Node>,
+    topics: Vec<&'a v1::TopicRoute>,
+    removed: Vec<&'a v1::TopicRoute>,
 }
 
 impl RouteTable {
@@ -60,6 +102,7 @@ impl RouteTable {
             nodes: directory.nodes().iter().map(node).collect(),
             topics: directory.topics().map(|t| (t.id, topic_route(directory, t))).collect(),
             leader: (core.leader().map_or(0, NodeId::get), leader_address.unwrap_or_default().to_owned()),
+            policy: Arc::clone(directory.access_policy()),
         }
     }
 
@@ -75,38 +118,35 @@ impl RouteTable {
     }
 
     /// A message with the whole table.
-    #[must_use]
-    pub fn full(&self) -> v1::Routes {
-        v1::Routes {
-            full: true,
-            nodes: self.nodes.values().cloned().collect(),
-            topics: self.topics.values().cloned().collect(),
-            ..self.empty()
-        }
+    fn full(&self, filter: &RouteFilter) -> v1::Routes {
+        let (nodes, topics) = (self.nodes.values().collect(), self.topics.values().collect());
+        v1::Routes { full: true, ..self.message(&Changes { nodes, topics, removed: Vec::new() }, filter) }
     }
 
-    /// A message with the changes since `older`, or `None` if nothing changed.
-    #[must_use]
-    pub fn delta_since(&self, older: &Self) -> Option<v1::Routes> {
+    /// The changes since `older`, or `None` if no route changed.
+    fn changes_since<'a>(&'a self, older: &'a Self) -> Option<Changes<'a>> {
         let nodes: Vec<_> =
-            self.nodes.iter().filter(|(id, n)| older.nodes.get(id) != Some(n)).map(|(_, n)| n.clone()).collect();
+            self.nodes.iter().filter(|(id, n)| older.nodes.get(id) != Some(n)).map(|(_, n)| n).collect();
         let topics: Vec<_> =
-            self.topics.iter().filter(|(id, t)| older.topics.get(id) != Some(t)).map(|(_, t)| t.clone()).collect();
-        let gone = older.topics.keys().filter(|id| !self.topics.contains_key(id));
-        let removed_topics: Vec<Bytes> = gone.map(|id| Bytes::copy_from_slice(&id.to_bytes())).collect();
-        let nothing = nodes.is_empty() && topics.is_empty() && removed_topics.is_empty() && self.leader == older.leader;
-        (!nothing).then(|| v1::Routes { full: false, nodes, topics, removed_topics, ..self.empty() })
+            self.topics.iter().filter(|(id, t)| older.topics.get(id) != Some(t)).map(|(_, t)| t).collect();
+        let removed: Vec<_> =
+            older.topics.iter().filter(|(id, _)| !self.topics.contains_key(id)).map(|(_, t)| t).collect();
+        let nothing = nodes.is_empty() && topics.is_empty() && removed.is_empty() && self.leader == older.leader;
+        (!nothing).then_some(Changes { nodes, topics, removed })
     }
 
-    fn empty(&self) -> v1::Routes {
+    /// A delta with the changes that pass the filter.
+    fn message(&self, changes: &Changes<'_>, filter: &RouteFilter) -> v1::Routes {
+        let passes = |topic: &&v1::TopicRoute| filter.sees_topic(&self.policy, &topic.name);
+        let sees_nodes = filter.sees_nodes(&self.policy);
         v1::Routes {
             directory_version: self.version,
             full: false,
             cluster_id: self.cluster.clone(),
             protocol_version: PROTOCOL_VERSION,
-            nodes: Vec::new(),
-            topics: Vec::new(),
-            removed_topics: Vec::new(),
+            nodes: changes.nodes.iter().copied().filter(|_| sees_nodes).cloned().collect(),
+            topics: changes.topics.iter().copied().filter(passes).cloned().collect(),
+            removed_topics: changes.removed.iter().copied().filter(passes).map(|t| t.topic_id.clone()).collect(),
             observer_leader: self.leader.0,
             observer_leader_address: self.leader.1.clone(),
         }
@@ -176,17 +216,8 @@ impl ClientInfo {
 #[derive(Debug)]
 struct Watcher {
     client: ClientInfo,
-    topics: Vec<String>,
+    filter: RouteFilter,
     queue: mpsc::Sender<v1::Routes>,
-}
-
-impl Watcher {
-    fn filter_topics(&self, mut routes: v1::Routes) -> v1::Routes {
-        if !self.topics.is_empty() {
-            routes.topics.retain(|t| self.topics.contains(&t.name));
-        }
-        routes
-    }
 }
 
 impl Watchers {
@@ -202,12 +233,12 @@ impl Watchers {
         self.all.is_empty()
     }
 
-    /// Adds a watcher and queues the whole table for it. `topics` holds full names; an empty list means all topics.
-    pub fn add(&mut self, client: ClientInfo, topics: Vec<String>, table: &RouteTable) -> mpsc::Receiver<v1::Routes> {
+    /// Adds a watcher and queues the whole table for it.
+    pub fn add(&mut self, client: ClientInfo, filter: RouteFilter, table: &RouteTable) -> mpsc::Receiver<v1::Routes> {
         let (queue, routes) = mpsc::channel(WATCHER_QUEUE_CAPACITY);
-        let watcher = Watcher { client, topics, queue };
+        let watcher = Watcher { client, filter, queue };
         // This cannot fail, because the queue is empty.
-        let _ = watcher.queue.try_send(watcher.filter_topics(table.full()));
+        let _ = watcher.queue.try_send(table.full(&watcher.filter));
         self.all.push(watcher);
         routes
     }
@@ -233,9 +264,18 @@ impl Watchers {
         versions.into_iter().map(summarize).collect()
     }
 
-    /// Sends a change to all watchers, and disconnects those whose queue is full.
-    pub fn broadcast(&mut self, routes: &v1::Routes) {
-        self.all.retain(|watcher| watcher.queue.try_send(watcher.filter_topics(routes.clone())).is_ok());
+    /// Sends the difference between two tables to all watchers, and disconnects those whose queue is full. Returns
+    /// whether any route changed.
+    pub fn broadcast(&mut self, older: &RouteTable, newer: &RouteTable) -> bool {
+        let changes = newer.changes_since(older);
+        self.all.retain(|Watcher { filter, queue, .. }| {
+            let message = match filter.needs_full(older, newer) {
+                true => Some(newer.full(filter)),
+                false => changes.as_ref().map(|changes| newer.message(changes, filter)),
+            };
+            message.is_none_or(|message| queue.try_send(message).is_ok())
+        });
+        changes.is_some()
     }
 
     /// Removes the watchers that have disconnected.
@@ -251,6 +291,9 @@ impl Watchers {
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::access::{AclRule, PolicyChange, ResourcePattern};
+    use quorate_proto::ids::DirectoryVersion;
+
     use super::*;
 
     fn route_table(version: u64, leader: u64) -> RouteTable {
@@ -279,30 +322,71 @@ mod tests {
         }
     }
 
+    fn delta(older: &RouteTable, newer: &RouteTable) -> Option<v1::Routes> {
+        newer.changes_since(older).map(|changes| newer.message(&changes, &RouteFilter::default()))
+    }
+
     #[test]
     fn a_delta_holds_only_what_changed() {
         let (old, mut new) = (route_table(1, 1), route_table(2, 1));
-        assert_eq!(new.delta_since(&old), None);
+        assert_eq!(delta(&old, &new), None);
         new.topics.get_mut(&TopicId(2)).expect("there").partitions[0].leader_node = 3;
-        let delta = new.delta_since(&old).expect("a change");
-        assert_eq!((delta.directory_version, delta.full, delta.topics.len()), (2, false, 1));
+        let moved = delta(&old, &new).expect("a change");
+        assert_eq!((moved.directory_version, moved.full, moved.topics.len()), (2, false, 1));
         let mut gone = new.clone();
         gone.topics.remove(&TopicId(1));
-        assert_eq!(gone.delta_since(&new).expect("a change").removed_topics.len(), 1);
+        assert_eq!(delta(&new, &gone).expect("a change").removed_topics.len(), 1);
+    }
+
+    #[test]
+    fn a_watcher_gains_and_loses_topics_with_its_rights() {
+        let rule = |who: &str| {
+            vec![AclRule::new(who.parse().unwrap(), Right::Publish, ResourcePattern::topic("a").unwrap()).unwrap()]
+        };
+        let (mut watchers, mut table) = (Watchers::default(), route_table(1, 1));
+        table.nodes.insert(NodeId(1), v1::Node::default());
+        let filter = RouteFilter { topics: Vec::new(), principal: Some("alice".parse().unwrap()) };
+        let mut routes = watchers.add(ClientInfo::default(), filter, &table);
+        let mut received = || {
+            let routes = routes.try_recv().ok()?;
+            assert!(routes.removed_topics.is_empty());
+            Some((routes.full, routes.nodes.len(), routes.topics.into_iter().map(|t| t.name).collect::<Vec<_>>()))
+        };
+        let mut publish = |changes: &[PolicyChange], remove: Option<TopicId>| {
+            let older = table.clone();
+            for change in changes {
+                table.version += 1;
+                Arc::make_mut(&mut table.policy).apply(change, DirectoryVersion(table.version)).unwrap();
+            }
+            table.topics.retain(|id, _| Some(*id) != remove);
+            watchers.broadcast(&older, &table);
+        };
+        let (grant, revoke) = (PolicyChange::Grant(rule("alice")), PolicyChange::Revoke(rule("alice")));
+        let with_topic = Some((true, 1, vec!["default/a".to_owned()]));
+        assert_eq!(received(), Some((true, 0, vec![])));
+        publish(std::slice::from_ref(&grant), None);
+        assert_eq!(received(), with_topic);
+        publish(&[PolicyChange::Grant(rule("bob"))], None);
+        assert_eq!(received(), None);
+        publish(&[], Some(TopicId(2)));
+        assert_eq!(received(), Some((false, 0, vec![])), "the deletion of a foreign topic is hidden");
+        publish(&[revoke.clone(), grant], None);
+        assert_eq!(received(), with_topic, "another observer may have sent the revocation");
+        publish(&[revoke], None);
+        assert_eq!(received(), Some((true, 0, vec![])));
     }
 
     #[tokio::test]
     async fn a_watcher_gets_the_whole_table_first_and_is_dropped_if_slow() {
         let mut watchers = Watchers::default();
         let first = route_table(1, 1);
-        let mut reader = watchers.add(ClientInfo::default(), vec!["default/a".to_owned()], &first);
-        let _idle = watchers.add(ClientInfo::default(), Vec::new(), &first);
+        let filter = RouteFilter { topics: vec!["default/a".to_owned()], principal: None };
+        let mut reader = watchers.add(ClientInfo::default(), filter, &first);
+        let _idle = watchers.add(ClientInfo::default(), RouteFilter::default(), &first);
         let got = reader.recv().await.expect("the whole table");
         assert!(got.full && got.topics.len() == 1, "only the topics of interest");
         for version in 2..(WATCHER_QUEUE_CAPACITY as u64 + 2) {
-            let delta =
-                route_table(version, version).delta_since(&route_table(version - 1, version - 1)).expect("a change");
-            watchers.broadcast(&delta);
+            watchers.broadcast(&route_table(version - 1, version - 1), &route_table(version, version));
             assert_eq!(reader.recv().await.expect("delta").directory_version, version);
         }
         assert_eq!(watchers.len(), 1, "the watcher that reads stays connected");
@@ -320,7 +404,7 @@ mod tests {
             };
             ClientInfo::from_request(&request)
         };
-        let mut add = |client| watchers.add(client, Vec::new(), &RouteTable::default());
+        let mut add = |client| watchers.add(client, RouteFilter::default(), &RouteTable::default());
         let _stay =
             [add(client("0.9.0", "gw-1")), add(client("0.9.0", "gw-2")), add(client("1.0.0", &"x".repeat(1_000)))];
         drop(add(client("0.1.0", "left")));

@@ -212,8 +212,8 @@ pub enum ObserverEvent {
     MemberStreamClosed {
         /// The stream.
         stream: Ticket,
-        /// The connection fell silent, so the member has until its session timeout to return. Otherwise the member or
-        /// its host closed the stream, and the member is removed at once.
+        /// The connection fell silent or its credentials expired, so the member has until its session timeout to
+        /// return. Otherwise the member is removed at once.
         timed_out: bool,
     },
     /// A supervisor reports a process exit. Answered when it is logged or refused.

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use super::event_log::EventLog;
 use super::metrics::Metrics;
 use crate::config::ObserverConfig;
-use crate::routes::{ClientInfo, RouteTable, Watchers};
+use crate::routes::{ClientInfo, RouteFilter, RouteTable, Watchers};
 
 /// The routes that were published last, and their watchers.
 pub(super) struct RoutePublisher {
@@ -41,8 +41,7 @@ impl RoutePublisher {
             return false;
         }
         let current = RouteTable::capture(core, core.leader().and_then(|leader| config.address_of(leader)), now);
-        if let Some(delta) = current.delta_since(&self.published) {
-            self.watchers.broadcast(&delta);
+        if self.watchers.broadcast(&self.published, &current) {
             self.event_log.log_leader_changes(&self.published, &current);
         }
         self.published = current;
@@ -51,8 +50,8 @@ impl RoutePublisher {
     }
 
     /// Adds a watcher, which starts with the routes that were published last.
-    pub(super) fn watch(&mut self, client: ClientInfo, topics: Vec<String>) -> mpsc::Receiver<v1::Routes> {
-        self.watchers.add(client, topics, &self.published)
+    pub(super) fn watch(&mut self, client: ClientInfo, filter: RouteFilter) -> mpsc::Receiver<v1::Routes> {
+        self.watchers.add(client, filter, &self.published)
     }
 
     /// Removes the watchers that have disconnected, and counts the others.

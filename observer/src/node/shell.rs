@@ -30,7 +30,7 @@ use super::{event_log, log_integrity};
 use crate::config::ObserverConfig;
 use crate::event::{OpenedSession, Request, ShellEvent};
 use crate::files::SnapshotFile;
-use crate::routes::ClientInfo;
+use crate::routes::{ClientInfo, RouteFilter};
 
 /// The maximum number of queued messages per data node. The session is closed when its queue overflows.
 const SESSION_QUEUE_CAPACITY: usize = 1_024;
@@ -137,7 +137,7 @@ impl Shell {
             Request::PlanGroupReset(request, reply) => {
                 let _ = reply.send(self.core.plan_group_reset(self.clock.now(), &request));
             }
-            Request::Watch(client, topics, reply) => self.watch(client, topics, reply),
+            Request::Watch(client, filter, reply) => self.watch(client, filter, reply),
             Request::ListClients(reply) => drop(reply.send(self.routes.clients())),
             Request::Query(query) => query(&self.core, &self.config, self.clock.now()),
         }
@@ -156,7 +156,7 @@ impl Shell {
     fn watch(
         &mut self,
         client: ClientInfo,
-        topics: Vec<String>,
+        filter: RouteFilter,
         reply: oneshot::Sender<Result<mpsc::Receiver<v1::Routes>, Refusal>>,
     ) {
         if reply.is_closed() {
@@ -172,7 +172,7 @@ impl Shell {
         } else {
             // Push this iteration's changes to the existing watchers first, so that all watchers have the same table.
             self.push_routes();
-            Ok(self.routes.watch(client, topics))
+            Ok(self.routes.watch(client, filter))
         };
         let _ = reply.send(answer);
     }

@@ -7,11 +7,13 @@ use bytes::Bytes;
 use quorate_consensus::arbiter::ReceivedReport;
 use quorate_consensus::directory::{Node, Partition, Topic};
 use quorate_consensus::observer::ObserverCore;
+use quorate_host::security::Access;
 use quorate_proto::control::{DiskSpace, LogIntegrity, ObserverInfo, Role};
 use quorate_proto::ids::{NodeId, PartitionNo, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 
+use super::sees_topic;
 use crate::config::ObserverConfig;
 
 /// An older report is not shown as the current state: three heartbeat intervals.
@@ -19,12 +21,13 @@ fn max_report_age(core: &ObserverCore) -> Duration {
     core.timing().node_heartbeat * core.timing().missed_heartbeats
 }
 
-/// Describes the live topics, or the restorable ones if `deleted` is set.
+/// Describes the live topics, or the restorable ones if `deleted` is set. Omits those that the caller may not describe.
 #[must_use]
-pub fn topics(core: &ObserverCore, deleted: bool, now: BootTime) -> v1::ListTopicsResponse {
+pub fn topics(core: &ObserverCore, access: &Access, deleted: bool, now: BootTime) -> v1::ListTopicsResponse {
     let directory = core.directory();
     let chosen: Vec<&Topic> = if deleted { directory.deleted_topics().collect() } else { directory.topics().collect() };
-    let mut topics: Vec<_> = chosen.into_iter().map(|topic| describe_topic(core, topic, now)).collect();
+    let visible = chosen.into_iter().filter(|topic| sees_topic(access, &topic.name));
+    let mut topics: Vec<_> = visible.map(|topic| describe_topic(core, topic, now)).collect();
     topics.sort_by(|a, b| (&a.name, a.deleted_at_us).cmp(&(&b.name, b.deleted_at_us)));
     v1::ListTopicsResponse { directory_version: directory.version().get(), topics }
 }
@@ -289,17 +292,20 @@ fn disk_text(disk_space: DiskSpace) -> &'static str {
     }
 }
 
-/// The newest `limit` failovers, and the time since which the stored records are complete.
+/// The newest `limit` failovers of the caller's topics, and the time since which the stored records are complete.
 #[must_use]
-pub fn failovers(core: &ObserverCore, limit: usize, now: BootTime) -> v1::ListFailoversResponse {
+pub fn failovers(core: &ObserverCore, access: &Access, limit: usize, now: BootTime) -> v1::ListFailoversResponse {
     let directory = core.directory();
     let all = directory.failovers();
     // If no record was evicted, the records are complete since the creation of the first topic.
     let dropped = all.front().is_some_and(|oldest| oldest.id > 1);
-    let first_topic = directory.topics().map(|topic| topic.created.0).min();
+    let first_topic = directory.topics().filter(|t| sees_topic(access, &t.name)).map(|t| t.created.0).min();
     let since = if dropped { all.front().map(|oldest| oldest.at_us) } else { first_topic };
+    let visible = all.iter().rev().filter(|failover| sees_topic(access, &failover.topic));
+    let mut failovers: Vec<_> = visible.take(limit).cloned().collect();
+    failovers.reverse();
     v1::ListFailoversResponse {
-        failovers: all.iter().skip(all.len().saturating_sub(limit)).cloned().collect(),
+        failovers,
         recorded_since_us: since.unwrap_or_default(),
         as_of_us: core.cluster_time(now).0,
     }

@@ -5,6 +5,8 @@ use std::pin::Pin;
 use bytes::Bytes;
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::observer::ObserverCore;
+use quorate_host::security::Access;
+use quorate_proto::access::{Resource, Right};
 use quorate_proto::ids::{ClusterId, OperationId, PartitionNo, TaskId};
 use quorate_proto::names::TopicName;
 use quorate_proto::refusal::{Reason, Refusal};
@@ -17,8 +19,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request as Call, Response, Status};
 
-use super::{describe, explain, tasks, CoreHandle, Request, MAX_MESSAGE_BYTES};
-use crate::routes::{ClientInfo, PROTOCOL_VERSION};
+use super::{describe, explain, split, tasks, CoreHandle, Request, MAX_MESSAGE_BYTES};
+use crate::routes::{ClientInfo, RouteFilter, PROTOCOL_VERSION};
 
 /// The number of failovers listed if the request has no limit.
 const DEFAULT_FAILOVER_LIMIT: u32 = 100;
@@ -44,7 +46,7 @@ impl DirectoryService {
         )
     }
 
-    async fn watch(&self, request: v1::WatchRoutesRequest) -> Result<Routes, Refusal> {
+    async fn watch(&self, access: &Access, request: v1::WatchRoutesRequest) -> Result<Routes, Refusal> {
         let refuse = |reason, what: String, action: &str| Err(Refusal::new(reason, what, self.core.subject(), action));
         let cluster = self.core.config.cluster();
         if !request.cluster_id.is_empty() && ClusterId::from_hex(&request.cluster_id) != Some(cluster) {
@@ -61,7 +63,12 @@ impl DirectoryService {
         }
         let topics = request.topics.iter().map(|name| full_name(name)).collect::<Result<Vec<_>, _>>()?;
         let (reply, watching) = oneshot::channel();
-        self.core.try_send(Request::Watch(ClientInfo::from_request(&request), topics, reply))?;
+        let principal = access.watch_policy().map(|_| access.principal().clone());
+        self.core.try_send(Request::Watch(
+            ClientInfo::from_request(&request),
+            RouteFilter { topics, principal },
+            reply,
+        ))?;
         let routes = self.core.await_reply(watching).await??;
         Ok(Box::pin(ReceiverStream::new(routes).map(Ok)))
     }
@@ -74,7 +81,6 @@ impl DirectoryService {
     }
 
     pub(super) async fn topic(&self, name: String) -> Result<v1::TopicDescription, Refusal> {
-        let name = full_name(&name)?;
         let unknown = unknown_topic(&name);
         let found = self.core.query(move |core, _, now| describe::topic(core, &name, now)).await?;
         self.found_or_refuse(found, unknown).await
@@ -112,15 +118,17 @@ impl DirectoryService {
         self.found_or_refuse(found, missing).await
     }
 
-    async fn explain(&self, request: v1::ExplainRequest) -> Result<v1::ExplainResponse, Refusal> {
-        let topic = if request.topic.is_empty() { None } else { Some(full_name(&request.topic)?) };
+    async fn explain(&self, access: Access, request: v1::ExplainRequest) -> Result<v1::ExplainResponse, Refusal> {
+        let topic = (!request.topic.is_empty())
+            .then(|| authorize_topic(&access, Right::Describe, &request.topic))
+            .transpose()?;
         let number = request.partition.map(PartitionNo);
         let named = topic.clone().unwrap_or_default();
         let unknown = match number {
             Some(number) => unknown_partition(&named, number),
             None => unknown_topic(&named),
         };
-        let query = move |core: &ObserverCore, now| explain::explain(core, topic.as_deref(), number, now);
+        let query = move |core: &ObserverCore, now| explain::explain(core, &access, topic.as_deref(), number, now);
         let found = self.core.query(move |core, _, now| query(core, now)).await?;
         self.found_or_refuse(found, unknown).await
     }
@@ -140,7 +148,11 @@ impl DirectoryService {
         Ok(v1::DrainNodeResponse { node })
     }
 
-    async fn replace(&self, request: v1::ReplaceReplicaRequest) -> Result<v1::TaskDescription, Refusal> {
+    async fn replace(
+        &self,
+        access: Access,
+        request: v1::ReplaceReplicaRequest,
+    ) -> Result<v1::TaskDescription, Refusal> {
         let v1::ReplaceReplicaRequest { topic, partition, from_node: from, to_node: to, operation_id } = request;
         let (topic, partition) = (full_name(&topic)?, PartitionNo(partition));
         let request = AdminRequest::ReplaceReplica { topic: topic.clone(), partition, from, to };
@@ -149,7 +161,7 @@ impl DirectoryService {
             let directory = core.directory();
             let group = directory.topic_by_name(&topic)?.groups.get(usize::try_from(partition.get()).ok()?)?;
             let newest = directory.tasks().rev().find(|task| task.group == *group)?;
-            tasks::find(core, newest.id, now)
+            tasks::find(core, &access, newest.id, now)
         };
         let found = self.core.query(move |core, _, now| query(core, now)).await?;
         found.ok_or_else(|| unknown_task("the new task"))
@@ -157,9 +169,10 @@ impl DirectoryService {
 
     async fn break_glass(
         &self,
+        access: &Access,
         request: v1::BreakGlassRequest,
-        principal: String,
     ) -> Result<v1::BreakGlassResponse, Refusal> {
+        let principal = access.principal().to_string();
         let v1::BreakGlassRequest { topic, partition, node, plan } = request;
         let (topic, partition) = (full_name(&topic)?, PartitionNo(partition));
         if plan.is_empty() {
@@ -175,9 +188,10 @@ impl DirectoryService {
 
     async fn rebuild(
         &self,
+        access: &Access,
         request: v1::RebuildDirectoryRequest,
-        principal: String,
     ) -> Result<v1::RebuildDirectoryResponse, Refusal> {
+        let principal = access.principal().to_string();
         let plan = request.plan;
         if plan.is_empty() {
             let plan = self.core.query(|core, _, now| core.rebuild_plan(now)).await??;
@@ -187,8 +201,13 @@ impl DirectoryService {
         Ok(v1::RebuildDirectoryResponse { done: true, ..v1::RebuildDirectoryResponse::default() })
     }
 
-    async fn task(&self, id: u64) -> Result<v1::TaskDescription, Refusal> {
-        let found = self.core.query(move |core, _, now| tasks::find(core, TaskId(id), now)).await?;
+    async fn task(&self, access: &Access, id: u64) -> Result<v1::TaskDescription, Refusal> {
+        let caller = access.clone();
+        let found = self.core.query(move |core, _, now| tasks::find(core, &caller, TaskId(id), now)).await?;
+        if found.is_none() {
+            // The refusal must not tell a foreign task from an unknown one.
+            access.require(Right::Describe, Resource::Cluster)?;
+        }
         found.ok_or_else(|| unknown_task(&TaskId(id).to_string()))
     }
 
@@ -221,6 +240,13 @@ pub(super) fn full_name(text: &str) -> Result<String, Refusal> {
     })
 }
 
+/// Like [`full_name`], and checks that the caller has `right` on the topic. It does not look the topic up.
+pub(super) fn authorize_topic(access: &Access, right: Right, text: &str) -> Result<String, Refusal> {
+    let name = full_name(text)?;
+    access.require(right, Resource::Topic(&name))?;
+    Ok(name)
+}
+
 fn unknown_task(subject: &str) -> Refusal {
     let action = "see `quorate task list`; old finished tasks are not retained";
     Refusal::new(Reason::InvalidArgument, "there is no such task", subject, action)
@@ -250,21 +276,24 @@ impl Directory for DirectoryService {
     type WatchRoutesStream = Routes;
 
     async fn watch_routes(&self, call: Call<v1::WatchRoutesRequest>) -> Result<Response<Routes>, Status> {
-        self.watch(call.into_inner()).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        self.watch(&access, request).await.map(Response::new).map_err(status)
     }
 
     async fn describe_topic(
         &self,
         call: Call<v1::DescribeTopicRequest>,
     ) -> Result<Response<v1::TopicDescription>, Status> {
-        self.topic(call.into_inner().topic).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        let name = authorize_topic(&access, Right::Describe, &request.topic).map_err(status)?;
+        self.topic(name).await.map(Response::new).map_err(status)
     }
 
     async fn list_topics(&self, call: Call<v1::ListTopicsRequest>) -> Result<Response<v1::ListTopicsResponse>, Status> {
-        let deleted = call.into_inner().deleted;
+        let (access, v1::ListTopicsRequest { deleted }) = split(call)?;
         let listed = self.core.query(move |core, _, now| {
             let lost = core.observers(now).lost_directory();
-            (!lost).then(|| describe::topics(core, deleted, now))
+            (!lost).then(|| describe::topics(core, &access, deleted, now))
         });
         let found = listed.await.and_then(|found| found.ok_or_else(|| directory_lost("the list of topics".to_owned())));
         found.map(Response::new).map_err(status)
@@ -274,8 +303,8 @@ impl Directory for DirectoryService {
         &self,
         call: Call<v1::DescribePartitionRequest>,
     ) -> Result<Response<v1::PartitionDescription>, Status> {
-        let v1::DescribePartitionRequest { topic, partition } = call.into_inner();
-        let name = full_name(&topic).map_err(status)?;
+        let (access, v1::DescribePartitionRequest { topic, partition }) = split(call)?;
+        let name = authorize_topic(&access, Right::Describe, &topic).map_err(status)?;
         self.partition(name, PartitionNo(partition)).await.map(Response::new).map_err(status)
     }
 
@@ -287,20 +316,25 @@ impl Directory for DirectoryService {
         &self,
         call: Call<v1::ListFailoversRequest>,
     ) -> Result<Response<v1::ListFailoversResponse>, Status> {
-        let limit = call.into_inner().limit;
+        let (access, v1::ListFailoversRequest { limit }) = split(call)?;
         let limit = if limit == 0 { DEFAULT_FAILOVER_LIMIT } else { limit } as usize;
-        let list = self.core.query(move |core, _, now| describe::failovers(core, limit, now)).await;
+        let list = self.core.query(move |core, _, now| describe::failovers(core, &access, limit, now)).await;
         list.map(Response::new).map_err(status)
     }
 
     async fn explain(&self, call: Call<v1::ExplainRequest>) -> Result<Response<v1::ExplainResponse>, Status> {
-        self.explain(call.into_inner()).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        self.explain(access, request).await.map(Response::new).map_err(status)
     }
 
     async fn list_tasks(&self, call: Call<v1::ListTasksRequest>) -> Result<Response<v1::ListTasksResponse>, Status> {
-        let limit = call.into_inner().limit;
+        let (access, v1::ListTasksRequest { limit }) = split(call)?;
         let limit = if limit == 0 { DEFAULT_TASK_LIMIT } else { limit } as usize;
-        self.core.query(move |core, _, now| tasks::list(core, limit, now)).await.map(Response::new).map_err(status)
+        self.core
+            .query(move |core, _, now| tasks::list(core, &access, limit, now))
+            .await
+            .map(Response::new)
+            .map_err(status)
     }
 
     async fn list_audit(&self, call: Call<v1::ListAuditRequest>) -> Result<Response<v1::ListAuditResponse>, Status> {
@@ -318,35 +352,37 @@ impl Directory for DirectoryService {
         &self,
         call: Call<v1::DescribeTaskRequest>,
     ) -> Result<Response<v1::TaskDescription>, Status> {
-        self.task(call.into_inner().task).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        self.task(&access, request.task).await.map(Response::new).map_err(status)
     }
 }
 
 #[tonic::async_trait]
 impl Admin for DirectoryService {
     async fn create_topic(&self, call: Call<v1::CreateTopicRequest>) -> Result<Response<v1::TopicDescription>, Status> {
-        self.create(call.into_inner()).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        self.create(&access, request).await.map(Response::new).map_err(status)
     }
 
     async fn alter_topic(&self, call: Call<v1::AlterTopicRequest>) -> Result<Response<v1::TopicDescription>, Status> {
-        let principal = principal(&call);
-        self.alter(call.into_inner(), principal).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        self.alter(&access, request).await.map(Response::new).map_err(status)
     }
 
     async fn delete_topic(
         &self,
         call: Call<v1::DeleteTopicRequest>,
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
-        let principal = principal(&call);
-        self.delete(call.into_inner(), principal).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        self.delete(&access, request).await.map(Response::new).map_err(status)
     }
 
     async fn restore_topic(
         &self,
         call: Call<v1::RestoreTopicRequest>,
     ) -> Result<Response<v1::TopicDescription>, Status> {
-        let principal = principal(&call);
-        self.restore(call.into_inner(), principal).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        self.restore(&access, request).await.map(Response::new).map_err(status)
     }
 
     async fn handoff(&self, call: Call<v1::HandoffRequest>) -> Result<Response<v1::HandoffResponse>, Status> {
@@ -368,20 +404,21 @@ impl Admin for DirectoryService {
         &self,
         call: Call<v1::ReplaceReplicaRequest>,
     ) -> Result<Response<v1::TaskDescription>, Status> {
-        self.replace(call.into_inner()).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        self.replace(access, request).await.map(Response::new).map_err(status)
     }
 
     async fn break_glass(&self, call: Call<v1::BreakGlassRequest>) -> Result<Response<v1::BreakGlassResponse>, Status> {
-        let principal = principal(&call);
-        self.break_glass(call.into_inner(), principal).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        self.break_glass(&access, request).await.map(Response::new).map_err(status)
     }
 
     async fn rebuild_directory(
         &self,
         call: Call<v1::RebuildDirectoryRequest>,
     ) -> Result<Response<v1::RebuildDirectoryResponse>, Status> {
-        let principal = principal(&call);
-        self.rebuild(call.into_inner(), principal).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        self.rebuild(&access, request).await.map(Response::new).map_err(status)
     }
 
     async fn finalize(&self, _: Call<v1::FinalizeRequest>) -> Result<Response<v1::FinalizeResponse>, Status> {
@@ -391,8 +428,8 @@ impl Admin for DirectoryService {
     }
 
     async fn accept_time(&self, call: Call<v1::AcceptTimeRequest>) -> Result<Response<v1::AcceptTimeResponse>, Status> {
-        let principal = principal(&call);
-        let plan = call.into_inner().plan;
+        let (access, v1::AcceptTimeRequest { plan }) = split(call)?;
+        let principal = access.principal().to_string();
         let preview = self.core.query(|core, _, now| core.time_plan(now)).await.map_err(status)?.map_err(status)?;
         let (cluster_time_us, effect) = (preview.time.0, preview.effect.to_owned());
         if plan.is_empty() {
@@ -408,18 +445,9 @@ impl Admin for DirectoryService {
     }
 
     async fn cancel_task(&self, call: Call<v1::CancelTaskRequest>) -> Result<Response<v1::TaskDescription>, Status> {
-        let v1::CancelTaskRequest { task: id, operation_id } = call.into_inner();
+        let (access, v1::CancelTaskRequest { task: id, operation_id }) = split(call)?;
         let cancel = AdminRequest::CancelTask(TaskId(id));
         self.admin_idempotent(&operation_id, &TaskId(id).to_string(), cancel).await.map_err(status)?;
-        self.task(id).await.map(Response::new).map_err(status)
+        self.task(&access, id).await.map(Response::new).map_err(status)
     }
-}
-
-/// The caller's identity for audit records. There is no authentication, so it is the caller's IP address.
-pub(super) fn principal<T>(call: &Call<T>) -> String {
-    let from = call
-        .extensions()
-        .get::<quorate_host::listen::ConnectionInfo>()
-        .map_or_else(|| "unknown".to_owned(), |info| info.address().ip().to_string());
-    format!("anonymous@{from}")
 }

@@ -3,17 +3,24 @@
 use quorate_consensus::directory::{Partition, Topic};
 use quorate_consensus::observer::ObserverCore;
 use quorate_consensus::why::{observer_remarks, Diagnosis, Explanation, Remark, Runbook};
+use quorate_host::security::Access;
+use quorate_proto::access::{Resource, Right};
 use quorate_proto::ids::PartitionNo;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
+
+use super::sees_topic;
 
 /// The maximum number of explanations in one response.
 const MAX_EXPLANATIONS: usize = 200;
 
 /// Explains one partition, the partitions of a topic, or all partitions. Unless a single partition is requested,
 /// healthy ones without remarks are omitted. Returns `None` if the topic or partition does not exist.
+///
+/// The caller sees only its own topics, and needs `describe` on the cluster for remarks about nodes and observers.
 pub(super) fn explain(
     core: &ObserverCore,
+    access: &Access,
     topic: Option<&str>,
     number: Option<PartitionNo>,
     now: BootTime,
@@ -28,7 +35,10 @@ pub(super) fn explain(
             let topic = directory.topic_by_name(name)?;
             partitions(topic).into_iter().map(|p| (topic.name.clone(), p)).collect()
         }
-        None => directory.topics().flat_map(|t| partitions(t).into_iter().map(|p| (t.name.clone(), p))).collect(),
+        None => {
+            let visible = directory.topics().filter(|topic| sees_topic(access, &topic.name));
+            visible.flat_map(|t| partitions(t).into_iter().map(|p| (t.name.clone(), p))).collect()
+        }
     };
     if chosen.is_empty() && number.is_some() {
         return None;
@@ -40,10 +50,13 @@ pub(super) fn explain(
         observers_have_majority: core.observers(now).have_majority(),
         as_of_us: core.cluster_time(now).0,
         directory_version: directory.version().get(),
-        remarks: observer_remarks(&core.observers(now)).into_iter().chain(core.node_remarks(now)).map(remark).collect(),
         directory_lost: core.observers(now).lost_directory(),
         ..v1::ExplainResponse::default()
     };
+    if access.allows(Right::Describe, Resource::Cluster) {
+        let remarks = observer_remarks(&core.observers(now)).into_iter().chain(core.node_remarks(now));
+        answer.remarks = remarks.map(remark).collect();
+    }
     for (name, partition) in chosen {
         let Some(why) = core.explain(partition.group, now) else { continue };
         answer.serving += u32::from(why.state.is_serving());

@@ -3,21 +3,25 @@
 use std::pin::Pin;
 use std::time::Duration;
 
+use futures::{FutureExt as _, TryStreamExt as _};
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::observer::ObserverEvent;
+use quorate_host::security::Access;
+use quorate_proto::access::{Resource, Right};
+use quorate_proto::groups::SESSION_TIMEOUT;
 use quorate_proto::ids::{OperationId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::status::status;
 use quorate_proto::v1;
 use quorate_proto::v1::groups_server::{Groups, GroupsServer};
+use quorate_proto::v1::join_response::Kind;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_stream::wrappers::WatchStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request as Call, Response, Status, Streaming};
 
-use super::directory::principal;
-use super::{CoreHandle, Request};
+use super::{sees_topic, split, CoreHandle, Request};
 use crate::event::OpenedMemberStream;
 
 /// The maximum size of a request. A heartbeat or a reset for 1 024 partitions needs about 55 KiB.
@@ -42,14 +46,6 @@ impl GroupsService {
         GroupsServer::new(Self { core }).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
-    async fn open_stream(&self, call: Call<Streaming<v1::MemberHeartbeat>>) -> Result<Responses, Refusal> {
-        let (reply, opened) = oneshot::channel();
-        self.core.try_send(Request::OpenMemberStream(principal(&call), reply))?;
-        let OpenedMemberStream { stream, responses, ended } = self.core.await_reply(opened).await?;
-        tokio::spawn(forward_heartbeats(self.core.clone(), stream, call.into_inner(), ended));
-        Ok(Box::pin(WatchStream::new(responses).filter_map(|response| response.map(Ok))))
-    }
-
     async fn admin(&self, operation_id: &[u8], request: AdminRequest) -> Result<(), Refusal> {
         let operation = match OperationId::from_slice(operation_id) {
             Some(operation) => operation,
@@ -62,11 +58,10 @@ impl GroupsService {
         self.core.admin(AdminRequest::Idempotent { operation, request: Box::new(request) }).await
     }
 
-    async fn reset(
-        &self,
-        request: v1::ResetGroupRequest,
-        principal: String,
-    ) -> Result<v1::ResetGroupResponse, Refusal> {
+    async fn reset(&self, access: &Access, request: v1::ResetGroupRequest) -> Result<v1::ResetGroupResponse, Refusal> {
+        access.require(Right::Manage, Resource::Group(&request.group))?;
+        access.require(Right::Describe, Resource::Topic(&request.topic))?;
+        let principal = access.principal().to_string();
         if request.plan.is_empty() {
             let (reply, planned) = oneshot::channel();
             self.core.try_send(Request::PlanGroupReset(Box::new(request), reply))?;
@@ -79,14 +74,69 @@ impl GroupsService {
         Ok(v1::ResetGroupResponse { plan: String::new(), executed: true, partitions })
     }
 
+    async fn list(&self, access: &Access) -> Result<v1::ListGroupsResponse, Refusal> {
+        let mut list = self.core.query(|core, _, _| core.list_groups()).await??;
+        list.groups.retain(|group| access.allows(Right::Describe, Resource::Group(&group.name)));
+        for group in &mut list.groups {
+            group.topics.retain(|topic| sees_topic(access, topic));
+        }
+        Ok(list)
+    }
+
+    async fn describe(&self, access: &Access, name: String) -> Result<v1::GroupDescription, Refusal> {
+        access.require(Right::Describe, Resource::Group(&name))?;
+        let mut group = self.core.query(move |core, _, now| core.describe_group(now, &name)).await??;
+        group.topics.retain(|used| sees_topic(access, &used.topic));
+        group.members.retain(|member| sees_topic(access, &member.topic));
+        Ok(group)
+    }
+
+    async fn delete(&self, access: &Access, request: v1::DeleteGroupRequest) -> Result<(), Refusal> {
+        let v1::DeleteGroupRequest { group, operation_id } = request;
+        access.require(Right::Manage, Resource::Group(&group))?;
+        let principal = access.principal().to_string();
+        self.admin(&operation_id, AdminRequest::DeleteGroup { group, principal }).await
+    }
+
     fn respond<T>(&self, result: Result<T, Refusal>) -> Result<Response<T>, Status> {
         result.map(Response::new).map_err(|refusal| status(self.core.with_leader_address(refusal)))
     }
 }
 
+/// Checks the rights for the group and the topic of the first heartbeat. Only then does the core learn of the stream,
+/// so that a caller without rights cannot use up the core's streams.
+async fn open_stream(
+    core: CoreHandle,
+    access: Access,
+    mut inbound: Streaming<v1::MemberHeartbeat>,
+) -> Result<Responses, Status> {
+    let Ok(first) = tokio::time::timeout(SESSION_TIMEOUT, inbound.message()).await else {
+        let what = "the stream sent no heartbeat in time";
+        return Err(status(Refusal::new(Reason::Busy, what, "consumer groups", "open a new stream")));
+    };
+    let Some(first) = first? else { return Ok(Box::pin(tokio_stream::empty())) };
+    // The core refuses a first heartbeat without an identity, and ignores the identity of later ones.
+    if let Some(identity) = &first.identity {
+        access.require(Right::Consume, Resource::Group(&identity.group)).map_err(status)?;
+        access.require(Right::Consume, Resource::Topic(&identity.topic)).map_err(status)?;
+    }
+    let (reply, opened) = oneshot::channel();
+    core.try_send(Request::OpenMemberStream(access.principal().to_string(), reply)).map_err(status)?;
+    let OpenedMemberStream { stream, responses, ended } = core.await_reply(opened).await.map_err(status)?;
+    core.send(Request::Session(ObserverEvent::MemberHeartbeat { stream, heartbeat: Box::new(first) }));
+    tokio::spawn(forward_heartbeats(core, access.clone(), stream, inbound, ended));
+    Ok(Box::pin(WatchStream::new(responses).filter_map(move |response| {
+        if let Some(Kind::Error(error)) = &response.as_ref()?.kind {
+            access.report(&error.clone().into());
+        }
+        response.map(Ok)
+    })))
+}
+
 /// Forwards a member's heartbeats to the event loop until either side ends the stream.
 async fn forward_heartbeats(
     core: CoreHandle,
+    access: Access,
     stream: Ticket,
     mut inbound: Streaming<v1::MemberHeartbeat>,
     mut ended: oneshot::Receiver<()>,
@@ -108,6 +158,9 @@ async fn forward_heartbeats(
             Err(_) => break false,
         }
     };
+    // A member whose token has expired returns with a new one. A member that has lost a right is removed at once.
+    let has_expired = access.revoked().now_or_never().is_some_and(|why| why.reason == Reason::Unauthenticated);
+    let timed_out = timed_out || has_expired;
     core.send(Request::Session(ObserverEvent::MemberStreamClosed { stream, timed_out }));
 }
 
@@ -116,35 +169,35 @@ impl Groups for GroupsService {
     type JoinStream = Responses;
 
     async fn join(&self, call: Call<Streaming<v1::MemberHeartbeat>>) -> Result<Response<Responses>, Status> {
-        self.respond(self.open_stream(call).await)
+        let (access, inbound) = split(call)?;
+        // Send the response headers now, because a client may wait for them before its first heartbeat.
+        let opening = open_stream(self.core.clone(), access, inbound);
+        Ok(Response::new(Box::pin(opening.into_stream().try_flatten())))
     }
 
-    async fn list_groups(&self, _: Call<v1::ListGroupsRequest>) -> Result<Response<v1::ListGroupsResponse>, Status> {
-        self.respond(self.core.query(|core, _, _| core.list_groups()).await.and_then(|listed| listed))
+    async fn list_groups(&self, call: Call<v1::ListGroupsRequest>) -> Result<Response<v1::ListGroupsResponse>, Status> {
+        let (access, _) = split(call)?;
+        self.respond(self.list(&access).await)
     }
 
     async fn describe_group(
         &self,
         call: Call<v1::DescribeGroupRequest>,
     ) -> Result<Response<v1::GroupDescription>, Status> {
-        let group = call.into_inner().group;
-        self.respond(
-            self.core.query(move |core, _, now| core.describe_group(now, &group)).await.and_then(|found| found),
-        )
+        let (access, request) = split(call)?;
+        self.respond(self.describe(&access, request.group).await)
     }
 
     async fn delete_group(
         &self,
         call: Call<v1::DeleteGroupRequest>,
     ) -> Result<Response<v1::DeleteGroupResponse>, Status> {
-        let principal = principal(&call);
-        let v1::DeleteGroupRequest { group, operation_id } = call.into_inner();
-        let deleted = self.admin(&operation_id, AdminRequest::DeleteGroup { group, principal }).await;
-        self.respond(deleted.map(|()| v1::DeleteGroupResponse {}))
+        let (access, request) = split(call)?;
+        self.respond(self.delete(&access, request).await.map(|()| v1::DeleteGroupResponse {}))
     }
 
     async fn reset_group(&self, call: Call<v1::ResetGroupRequest>) -> Result<Response<v1::ResetGroupResponse>, Status> {
-        let principal = principal(&call);
-        self.respond(self.reset(call.into_inner(), principal).await)
+        let (access, request) = split(call)?;
+        self.respond(self.reset(&access, request).await)
     }
 }

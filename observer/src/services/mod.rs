@@ -16,9 +16,12 @@ use std::time::Duration;
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::observer::ObserverCore;
 use quorate_host::event_loop::MailboxSender;
+use quorate_host::security::Access;
+use quorate_proto::access::{Resource, Right};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 use tokio::sync::oneshot;
+use tonic::{Request as Call, Status};
 
 pub use crate::event::{CoreQuery, OpenedMemberStream, OpenedSession, Request};
 pub use directory::DirectoryService;
@@ -36,6 +39,17 @@ pub const MAX_MESSAGE_BYTES: usize = 5 << 20;
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which a full mailbox is polled for capacity.
 const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Separates a call into its caller and its request.
+fn split<T>(call: Call<T>) -> Result<(Access, T), Status> {
+    let access = call.extensions().get::<Access>().cloned();
+    Ok((access.ok_or_else(|| Status::unauthenticated("the call was not authenticated"))?, call.into_inner()))
+}
+
+/// Whether lists may show this topic to the caller.
+fn sees_topic(access: &Access, topic: &str) -> bool {
+    access.allows(Right::Describe, Resource::Topic(topic))
+}
 
 /// The services' handle to the event loop.
 #[derive(Clone)]

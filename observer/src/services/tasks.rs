@@ -2,23 +2,33 @@
 
 use quorate_consensus::directory::Task;
 use quorate_consensus::observer::ObserverCore;
+use quorate_host::security::Access;
+use quorate_proto::access::{Resource, Right};
 use quorate_proto::control::ChangePhase;
 use quorate_proto::ids::{NodeId, ReplicaId, TaskId};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 
-/// The newest `limit` tasks, newest last.
+/// The newest `limit` tasks that the caller may describe, newest last.
 #[must_use]
-pub fn list(core: &ObserverCore, limit: usize, now: BootTime) -> v1::ListTasksResponse {
-    let mut tasks: Vec<_> = core.directory().tasks().rev().take(limit).map(|task| describe(core, task, now)).collect();
+pub fn list(core: &ObserverCore, access: &Access, limit: usize, now: BootTime) -> v1::ListTasksResponse {
+    let visible = core.directory().tasks().rev().filter(|task| is_visible(core, access, task));
+    let mut tasks: Vec<_> = visible.take(limit).map(|task| describe(core, task, now)).collect();
     tasks.reverse();
     v1::ListTasksResponse { tasks, as_of_us: core.cluster_time(now).0, authoritative: core.is_leading() }
 }
 
-/// One task.
+/// One task, if the caller may describe it.
 #[must_use]
-pub fn find(core: &ObserverCore, id: TaskId, now: BootTime) -> Option<v1::TaskDescription> {
-    core.directory().task(id).map(|task| describe(core, task, now))
+pub fn find(core: &ObserverCore, access: &Access, id: TaskId, now: BootTime) -> Option<v1::TaskDescription> {
+    core.directory().task(id).filter(|task| is_visible(core, access, task)).map(|task| describe(core, task, now))
+}
+
+/// A task belongs to its topic. After the topic is purged, it belongs to the cluster.
+fn is_visible(core: &ObserverCore, access: &Access, task: &Task) -> bool {
+    let directory = core.directory();
+    let topic = directory.partition(task.group).and_then(|partition| directory.topic(partition.topic));
+    access.allows(Right::Describe, topic.map_or(Resource::Cluster, |topic| Resource::Topic(&topic.name)))
 }
 
 fn describe(core: &ObserverCore, task: &Task, now: BootTime) -> v1::TaskDescription {

@@ -2,12 +2,14 @@
 
 use quorate_consensus::directory::MAX_PARTITIONS;
 use quorate_consensus::observer::event::AdminRequest;
+use quorate_host::security::Access;
+use quorate_proto::access::{Resource, Right};
 use quorate_proto::control::{Retention, RetentionChange};
 use quorate_proto::ids::TopicId;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
 
-use super::directory::{full_name, invalid_argument, parse_operation_id, DirectoryService};
+use super::directory::{authorize_topic, full_name, invalid_argument, parse_operation_id, DirectoryService};
 
 fn validate_retention(name: &str, retention: Retention) -> Result<Retention, Refusal> {
     let action = "choose a valid limit with its unit (7d, 10GiB), or `forever` for no limit";
@@ -15,15 +17,23 @@ fn validate_retention(name: &str, retention: Retention) -> Result<Retention, Ref
 }
 
 impl DirectoryService {
-    pub(super) async fn create(&self, request: v1::CreateTopicRequest) -> Result<v1::TopicDescription, Refusal> {
+    pub(super) async fn create(
+        &self,
+        access: &Access,
+        request: v1::CreateTopicRequest,
+    ) -> Result<v1::TopicDescription, Refusal> {
         let name = full_name(&request.topic)?;
-        let partitions = request.partitions;
+        access.require(Right::Manage, Resource::NewTopic(&name))?;
+        let (partitions, retention) = (request.partitions, Retention::from(request.settings));
+        // A group's consumers may create its dead-letter topic, but may not choose what it costs.
+        if partitions != 1 || retention != Retention::default() {
+            access.require(Right::Manage, Resource::Topic(&name))?;
+        }
         if partitions == 0 || partitions > MAX_PARTITIONS {
             let what = format!("the partition count is {partitions}, but must be from 1 to {MAX_PARTITIONS}");
             return Err(invalid_argument(&name, what, "choose a count in that range"));
         }
         let operation = parse_operation_id(&name, &request.operation_id)?;
-        let retention = Retention::from(request.settings);
         let retention = validate_retention(&name, retention)?;
         let topic_id = TopicId(rand::random());
         self.admin(AdminRequest::CreateTopic { name: name.clone(), partitions, operation, topic_id, retention })
@@ -33,10 +43,11 @@ impl DirectoryService {
 
     pub(super) async fn alter(
         &self,
+        access: &Access,
         request: v1::AlterTopicRequest,
-        principal: String,
     ) -> Result<v1::TopicDescription, Refusal> {
-        let name = full_name(&request.topic)?;
+        let name = authorize_topic(access, Right::Manage, &request.topic)?;
+        let principal = access.principal().to_string();
         let operation = parse_operation_id(&name, &request.operation_id)?;
         let change = RetentionChange::from(request.settings);
         if change == RetentionChange::default() {
@@ -49,10 +60,11 @@ impl DirectoryService {
 
     pub(super) async fn delete(
         &self,
+        access: &Access,
         request: v1::DeleteTopicRequest,
-        principal: String,
     ) -> Result<v1::DeleteTopicResponse, Refusal> {
-        let name = full_name(&request.topic)?;
+        let name = authorize_topic(access, Right::Manage, &request.topic)?;
+        let principal = access.principal().to_string();
         let plan = request.plan;
         if plan.is_empty() {
             let plan = self.core.query(move |core, _, now| core.deletion_plan(now, &name)).await??;
@@ -65,10 +77,11 @@ impl DirectoryService {
 
     pub(super) async fn restore(
         &self,
+        access: &Access,
         request: v1::RestoreTopicRequest,
-        principal: String,
     ) -> Result<v1::TopicDescription, Refusal> {
-        let name = full_name(&request.topic)?;
+        let name = authorize_topic(access, Right::Manage, &request.topic)?;
+        let principal = access.principal().to_string();
         let operation = parse_operation_id(&name, &request.operation_id)?;
         let id = if request.topic_id.is_empty() {
             None

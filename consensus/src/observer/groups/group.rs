@@ -52,8 +52,13 @@ impl GroupSessions {
         id: MemberId,
         member: Member,
     ) -> Result<Option<Ticket>, Refusal> {
-        let topic = member.topic;
+        let (topic, principal) = (member.topic, member.principal.clone());
         let session = self.sessions.entry(id).or_insert_with(|| Session::new(member, Phase::Waiting, now));
+        // In a plaintext cluster the principal is only an address, which may change.
+        if session.member.principal != principal && !session.member.principal.starts_with("anonymous@") {
+            let what = format!("member {id} belongs to another principal than {principal}");
+            return Err(refusal(Reason::Forbidden, what, &self.name, "use a new member_id"));
+        }
         if session.member.topic != topic {
             let what = format!("member {id} already consumes another topic");
             return Err(refusal(Reason::InvalidArgument, what, &self.name, "use a new member_id for each topic"));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_proto::access::PRINCIPAL_MAX;
 use quorate_proto::groups::{check_member_name, truncate, GroupName, REVOKE_TIMEOUT, REVOKE_TIMEOUT_MAX};
 use quorate_proto::ids::{ClusterId, MemberId, TopicId};
 use quorate_proto::names::TopicName;
@@ -15,9 +16,6 @@ use crate::observer::admin::rebuild;
 use crate::observer::context::{Context, SharedState};
 use crate::observer::nodes::Sessions;
 use crate::policy::Policy;
-
-/// A principal is truncated to this many bytes.
-const PRINCIPAL_MAX: usize = 64;
 
 pub(super) fn principal(text: &str) -> String {
     truncate(text, PRINCIPAL_MAX).to_owned()

@@ -287,3 +287,16 @@ fn deleting_a_topic_ends_its_members() {
     let group = cluster.describe_group().unwrap();
     assert_eq!((group.state(), group.topics), (v1::GroupState::GroupEmpty, vec![]));
 }
+
+#[test]
+fn another_principal_cannot_take_over_a_member_id() {
+    let (mut cluster, first, _) = two_members();
+    let (observer, stream) = (first.observer, cluster.ticket());
+    cluster.send(observer, ObserverEvent::MemberStreamOpened { stream, principal: "mallory".to_owned() });
+    TestMember { observer, stream, ..TestMember::new(1) }.send(&mut cluster, MemberHeartbeat::default());
+    let [v1::JoinResponse { kind: Some(Kind::Error(error)) }] = &cluster.responses[&stream][..] else { panic!() };
+    assert_eq!(error.reason(), Reason::Forbidden);
+    cluster.send(observer, ObserverEvent::MemberStreamClosed { stream, timed_out: false });
+    first.confirm(&mut cluster);
+    assert_eq!((first.partitions(&cluster), events(&cluster)), (vec![0, 1], vec![]));
+}
