@@ -1,6 +1,6 @@
 //! The events in the mailbox of the observer's event loop.
 
-use quorate_consensus::observer::event::AdminRequest;
+use quorate_consensus::observer::event::{AdminRequest, Caller};
 use quorate_consensus::observer::{ObserverCore, ObserverEvent};
 use quorate_host::wal::WalNotice;
 use quorate_proto::control::ExitNotice;
@@ -74,7 +74,7 @@ pub enum Request {
     /// A supervisor reports the exit of its node's process.
     ExitNotice(ExitNotice, oneshot::Sender<Result<(), Refusal>>),
     /// An administrative request. It is answered when its outcome is known.
-    Admin(AdminRequest, oneshot::Sender<Result<(), Refusal>>),
+    Admin(Caller, AdminRequest, oneshot::Sender<Result<(), Refusal>>),
     /// Previews the reset of a consumer group.
     PlanGroupReset(Box<v1::ResetGroupRequest>, oneshot::Sender<Result<v1::ResetGroupResponse, Refusal>>),
     /// A client subscribes to the routes that pass this filter.

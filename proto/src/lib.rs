@@ -8,12 +8,14 @@
 //! - [`names`], [`address`], [`slot`], [`limits`]: validation, partitioning and size limits.
 //! - [`groups`]: names, limits and offset sets of consumer groups.
 //! - [`access`]: principals, rights and the access policy.
+//! - [`audit`]: the hash chains of the audit log.
 //! - [`produced_record`]: a producer's latest record.
 //!
 //! `docs/reference/formats.md` specifies the binary formats.
 
 pub mod access;
 pub mod address;
+pub mod audit;
 pub mod batch;
 pub mod control;
 pub mod convert;

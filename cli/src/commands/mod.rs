@@ -90,7 +90,7 @@ enum Command {
     /// Inspect, wait for and cancel replica changes
     #[command(subcommand)]
     Task(task::TaskCommand),
-    /// Show the audit log of dangerous operations
+    /// Show, export and verify the audit log
     #[command(subcommand)]
     Audit(audit::AuditCommand),
     /// Publish the rows of a file or of standard input
@@ -177,7 +177,7 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
         Command::Leader(command) => block_on(leader::run(command, global, output)),
         Command::Replica(command) => block_on(replica::run(command, global, output)),
         Command::Task(command) => block_on(task::run(command, global, output)),
-        Command::Audit(audit::AuditCommand::Show) => block_on(audit::show(global, output)),
+        Command::Audit(command) => block_on(audit::run(command, global, output)),
         Command::Produce(args) => block_on(produce::run(args, global, output)),
         Command::Consume(args) => block_on(consume::run(args, global, output)),
         Command::Group(command) => block_on(group::run(command, global, output)),

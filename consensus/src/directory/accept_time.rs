@@ -1,24 +1,15 @@
 //! Applies an operator's acceptance of a clock jump (protocol W5).
 
 use quorate_proto::time::LogTime;
-use quorate_proto::v1::AuditRecord;
 
 use super::apply::Applied;
 use super::Directory;
 
 impl Directory {
-    pub(super) fn accept_time(&mut self, at: LogTime, forward: bool, principal: String, effect: String) -> Applied {
+    pub(super) fn accept_time(&mut self, at: LogTime, forward: bool) -> Applied {
         self.time_accepted = at;
         // After a backward jump, a future acceptance time must not apply to logs that begin from now on.
         self.clock_jump_accepted = if forward { at } else { self.clock_jump_accepted.min(at) };
-        self.record_audit(AuditRecord {
-            at_us: at.0,
-            principal,
-            operation: "cluster accept-time".to_owned(),
-            subject: "cluster time".to_owned(),
-            effect,
-            ..AuditRecord::default()
-        });
         if forward {
             // Data nodes get a new copy, so that a rebuilt directory knows it too (M5).
             self.bump_topology();

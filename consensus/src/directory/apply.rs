@@ -1,5 +1,6 @@
 //! Applies commands deterministically: the result depends only on the command and the state.
 
+use quorate_proto::audit::RESULT_OK;
 use quorate_proto::control::{Hello, LockProof, Permit, Retention};
 use quorate_proto::entry::FIRST_LEVEL;
 use quorate_proto::ids::{
@@ -11,7 +12,7 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover, Reason};
 
 use super::command::{CommandKind, DirectoryCommand, Lease, Placement};
-use super::{Directory, Node, Partition, Topic, MAX_AUDIT_RECORDS, MAX_FAILOVER_RECORDS, MAX_PARTITIONS};
+use super::{Directory, Node, Partition, Topic, MAX_FAILOVER_RECORDS, MAX_PARTITIONS};
 use crate::policy::{Policy, Production, Rule};
 
 /// The effect of an applied command.
@@ -59,6 +60,8 @@ pub enum Applied {
     ConsumerGroupChanged,
     /// The access policy changed.
     AccessChanged,
+    /// Records were added to the audit log.
+    Audited,
     /// The feature level was raised.
     Finalized,
     /// A clock jump was accepted, so expiry resumes.
@@ -90,15 +93,18 @@ impl Directory {
     pub fn apply_as<P: Policy>(&mut self, index: LogIndex, term: Term, command: DirectoryCommand) -> ApplyOutcome {
         self.skip_to(index, term);
         let version = self.version;
-        let DirectoryCommand { at, operation, kind } = command;
+        let DirectoryCommand { at, operation, call, kind } = command;
+        let (is_audited, is_retry) = (call.is_some(), self.operations.contains(operation));
+        // A command whose effect depends on the state describes it here.
+        let mut record = call.map_or_else(AuditRecord::default, |call| *call);
         let result = match kind {
             CommandKind::Bootstrap(cluster) => self.bootstrap(cluster, at),
             CommandKind::Register(hello) => self.register::<P>(*hello),
             CommandKind::CreateTopic { name, topic, partitions, retention } => {
                 self.create_topic(at, operation, (name, topic), &partitions, retention)
             }
-            CommandKind::Topic(command) => self.topic_command(at, operation, command),
-            CommandKind::ConsumerGroup(command) => self.group_command::<P>(at, operation, command),
+            CommandKind::Topic(command) => self.topic_command(at, operation, command, &mut record.effect),
+            CommandKind::ConsumerGroup(command) => self.group_command::<P>(operation, command, &mut record),
             CommandKind::IssuePermits { death, permits } => Ok(self.issue_permits(death, permits)),
             CommandKind::GrantLease { group, lease } => Ok(self.grant_lease(group, lease)),
             CommandKind::Release { group, replica, term, .. } => Ok(self.release(group, replica, term)),
@@ -111,12 +117,14 @@ impl Directory {
             CommandKind::SetDraining { node, draining } => Ok(self.set_draining(node, draining)),
             CommandKind::SetPin { group, node } => self.set_pin(group, node),
             CommandKind::Access(change) => self.change_access(operation, &change),
-            CommandKind::Finalize(level) => Ok(self.finalize(level)),
-            CommandKind::AcceptTime { principal, effect, forward } => {
-                Ok(self.accept_time(at, forward, principal, effect))
+            CommandKind::Audit(records) => {
+                records.into_iter().for_each(|record| self.audit.append(record));
+                Ok(Applied::Audited)
             }
-            CommandKind::BreakGlass { permit, principal, effect } => self.break_glass(at, permit, principal, effect),
-            CommandKind::Rebuild { snapshot: state, principal, effect } => self.rebuild(at, &state, principal, effect),
+            CommandKind::Finalize(level) => Ok(self.finalize(level)),
+            CommandKind::AcceptTime { forward } => Ok(self.accept_time(at, forward)),
+            CommandKind::BreakGlass { permit } => self.break_glass(at, permit),
+            CommandKind::Rebuild { snapshot: state } => self.rebuild(at, &state),
             CommandKind::BeginChange { group, remove, node, reason } => {
                 self.begin_change(at, group, remove, node, reason)
             }
@@ -125,10 +133,15 @@ impl Directory {
             }
             CommandKind::FinishChange { group, task } => Ok(self.finish_change(at, group, task)),
         };
+        let changed = self.version != version;
         if result.is_ok() {
             self.operations.insert(operation);
+            // The leader records a refusal with a command of its own, under its rate limit.
+            if is_audited && (changed || !is_retry) {
+                self.audit.append(AuditRecord { at_us: at.0, result: RESULT_OK.to_owned(), ..record });
+            }
         }
-        ApplyOutcome { result, changed: self.version != version }
+        ApplyOutcome { result, changed }
     }
 
     /// Marks an entry without a command, such as a leader's no-op, as applied.
@@ -321,14 +334,6 @@ impl Directory {
     }
 
     /// Assigns the next ID to an audit record and stores it.
-    pub(super) fn record_audit(&mut self, record: AuditRecord) {
-        let id = self.audit.back().map_or(1, |last| last.id + 1);
-        self.audit.push_back(AuditRecord { id, ..record });
-        while self.audit.len() > MAX_AUDIT_RECORDS {
-            self.audit.pop_front();
-        }
-    }
-
     fn finalize(&mut self, level: FeatureLevel) -> Applied {
         if level <= self.feature_level {
             return Applied::Unchanged;

@@ -11,7 +11,7 @@ use quorate_proto::ids::{
 };
 use quorate_proto::internal as wire;
 use quorate_proto::time::LogTime;
-use quorate_proto::v1::Failover;
+use quorate_proto::v1::{AuditRecord, Failover};
 
 use super::schema::{required_field, CommandError, MAX_SUPPORTED_LEVEL, SCHEMA};
 use super::topic_command::TopicCommand;
@@ -30,6 +30,8 @@ pub struct DirectoryCommand {
     pub at: LogTime,
     /// Identifies an administrative call, so that retries are idempotent. `NONE` for the observers' own commands.
     pub operation: OperationId,
+    /// The administrative call that this command executes. It is added to the audit log if the command succeeds.
+    pub call: Option<Box<AuditRecord>>,
     /// The change.
     pub kind: CommandKind,
 }
@@ -124,23 +126,15 @@ pub enum CommandKind {
         /// The leader's node. `None` removes the pin.
         node: Option<NodeId>,
     },
-    /// Permits a replica to campaign although too few logs may vote (protocol B2). Adds an audit record.
+    /// Permits a replica to campaign although too few logs may vote (protocol B2).
     BreakGlass {
         /// The permit.
         permit: Permit,
-        /// The caller, for the audit record.
-        principal: String,
-        /// The preview that the caller confirmed.
-        effect: String,
     },
-    /// Replaces the directory by one rebuilt from the data nodes (protocol M5). Adds an audit record.
+    /// Replaces the directory by one rebuilt from the data nodes (protocol M5).
     Rebuild {
         /// The rebuilt directory, as an encoded `DirectoryState`.
         snapshot: Bytes,
-        /// The caller, for the audit record.
-        principal: String,
-        /// The preview that the caller confirmed.
-        effect: String,
     },
     /// Begins the replacement of a replica (protocol M1).
     BeginChange {
@@ -166,14 +160,12 @@ pub enum CommandKind {
     },
     /// Changes the access policy (protocol A1).
     Access(PolicyChange),
+    /// Adds records that accompany no change to the audit log.
+    Audit(Vec<AuditRecord>),
     /// Raises the feature level. Versions that do not support it can no longer join the cluster.
     Finalize(FeatureLevel),
-    /// Accepts cluster time after a clock jump (protocol W5). Adds an audit record.
+    /// Accepts cluster time after a clock jump (protocol W5).
     AcceptTime {
-        /// The caller, for the audit record.
-        principal: String,
-        /// The preview that the caller confirmed.
-        effect: String,
         /// Whether the clock jumped forward.
         forward: bool,
     },
@@ -261,23 +253,14 @@ impl DirectoryCommand {
             CommandKind::SetPin { group, node } => {
                 Kind::Pin(wire::SetPin { group_id: group.get(), node: node.map_or(0, NodeId::get) })
             }
-            CommandKind::BreakGlass { permit, principal, effect } => Kind::BreakGlass(wire::BreakGlass {
-                permit: Some(permit.clone().into()),
-                principal: principal.clone(),
-                effect: effect.clone(),
-            }),
-            CommandKind::Rebuild { snapshot: state, principal, effect } => Kind::Rebuild(wire::RebuildDirectory {
-                state: state.clone(),
-                principal: principal.clone(),
-                effect: effect.clone(),
-            }),
+            CommandKind::BreakGlass { permit } => {
+                Kind::BreakGlass(wire::BreakGlass { permit: Some(permit.clone().into()) })
+            }
+            CommandKind::Rebuild { snapshot: state } => Kind::Rebuild(wire::RebuildDirectory { state: state.clone() }),
             CommandKind::Access(change) => Kind::Access(change.into()),
+            CommandKind::Audit(records) => Kind::Audit(wire::RecordAudit { records: records.clone() }),
             CommandKind::Finalize(level) => Kind::Finalize(wire::FinalizeLevel { feature_level: level.get() }),
-            CommandKind::AcceptTime { principal, effect, forward } => Kind::AcceptTime(wire::AcceptTime {
-                principal: principal.clone(),
-                effect: effect.clone(),
-                forward: *forward,
-            }),
+            CommandKind::AcceptTime { forward } => Kind::AcceptTime(wire::AcceptTime { forward: *forward }),
             CommandKind::BeginChange { group, remove, node, reason } => Kind::BeginChange(wire::BeginChange {
                 group_id: group.get(),
                 remove: remove.get(),
@@ -301,7 +284,8 @@ impl DirectoryCommand {
         } else {
             Bytes::copy_from_slice(&self.operation.to_bytes())
         };
-        wire::DirectoryCommand { schema: SCHEMA, at_us: self.at.0, operation_id, kind: Some(kind) }
+        let call = self.call.as_deref().cloned();
+        wire::DirectoryCommand { schema: SCHEMA, at_us: self.at.0, operation_id, call, kind: Some(kind) }
             .encode_to_vec()
             .into()
     }
@@ -321,7 +305,7 @@ impl DirectoryCommand {
             required_field(OperationId::from_slice(&raw.operation_id), "DirectoryCommand", "operation_id")?
         };
         let kind = decode_kind(raw.kind.ok_or(CommandError::UnknownKind)?)?;
-        Ok(Self { at: LogTime(raw.at_us), operation, kind })
+        Ok(Self { at: LogTime(raw.at_us), operation, call: raw.call.map(Box::new), kind })
     }
 }
 
@@ -380,22 +364,19 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
             group: required_field(GroupId(raw.group_id).non_zero(), "SetPin", "group_id")?,
             node: NodeId(raw.node).non_zero(),
         },
-        Kind::BreakGlass(raw) => CommandKind::BreakGlass {
-            permit: Permit::try_from(required_field(raw.permit, "BreakGlass", "permit")?)?,
-            principal: raw.principal,
-            effect: raw.effect,
-        },
+        Kind::BreakGlass(raw) => {
+            CommandKind::BreakGlass { permit: Permit::try_from(required_field(raw.permit, "BreakGlass", "permit")?)? }
+        }
         Kind::Rebuild(raw) => {
             // Fail now if this version cannot read the snapshot. At apply, this observer would refuse the command while
             // newer ones accept it, and their directories would diverge.
             Directory::decode(&raw.state).map_err(|e| CommandError::State(e.to_string()))?;
-            CommandKind::Rebuild { snapshot: raw.state, principal: raw.principal, effect: raw.effect }
+            CommandKind::Rebuild { snapshot: raw.state }
         }
         Kind::Access(raw) => CommandKind::Access(raw.try_into()?),
+        Kind::Audit(raw) => CommandKind::Audit(raw.records),
         Kind::Finalize(raw) => CommandKind::Finalize(known_level(raw.feature_level)?),
-        Kind::AcceptTime(raw) => {
-            CommandKind::AcceptTime { principal: raw.principal, effect: raw.effect, forward: raw.forward }
-        }
+        Kind::AcceptTime(raw) => CommandKind::AcceptTime { forward: raw.forward },
         Kind::BeginChange(raw) => CommandKind::BeginChange {
             group: required_field(GroupId(raw.group_id).non_zero(), "BeginChange", "group_id")?,
             remove: required_field(ReplicaId(raw.remove).non_zero(), "BeginChange", "remove")?,

@@ -5,7 +5,7 @@ use quorate_proto::control::{Permit, PermitKind};
 use quorate_proto::ids::{GroupId, Incarnation, NodeId, ReplicaId, Term};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
-use quorate_proto::v1::{AuditRecord, Reason};
+use quorate_proto::v1::Reason;
 
 use super::apply::ApplyResult;
 use super::command::{Death, Lease};
@@ -22,14 +22,8 @@ impl Directory {
     }
 
     /// Issues a break-glass permit like any other, and adds an audit record (B2).
-    pub(super) fn break_glass(
-        &mut self,
-        at: LogTime,
-        permit: Permit,
-        principal: String,
-        effect: String,
-    ) -> ApplyResult {
-        let (subject, candidate) = (self.label(permit.group), permit.candidate);
+    pub(super) fn break_glass(&mut self, at: LogTime, permit: Permit) -> ApplyResult {
+        let subject = self.label(permit.group);
         let Some(issued) = self.issue_permit(permit) else {
             let what = "another permit has been issued since, or the candidate's process is dead";
             let action = "call again without a plan, and review the new preview";
@@ -38,15 +32,6 @@ impl Directory {
         if issued.kind == PermitKind::SoleSurvivor {
             self.make_sole_survivor(at, issued.group, issued.candidate);
         }
-        self.record_audit(AuditRecord {
-            at_us: at.0,
-            principal,
-            operation: "partition break-glass".to_owned(),
-            subject,
-            arguments: candidate.to_string(),
-            effect,
-            ..AuditRecord::default()
-        });
         self.bump_version();
         Ok(Applied::Permits { died: None, issued: vec![issued] })
     }

@@ -7,12 +7,13 @@
 //!
 //! - `model`: the records. `command`, `topic_command`, `schema`: the log entries. `snapshot`: the encoded state.
 //! - `apply`: dispatches commands to `leadership`, `membership`, `topics`, `access`, `accept_time` and `rebuild`.
-//! - `groups`: consumer groups, with their own records and commands.
+//! - `groups`: consumer groups, with their own records and commands. `audit`: the audit log.
 //! - `placement`, `key_capacity`: where a new topic goes, and whether it fits. `operations`: idempotent retries.
 
 mod accept_time;
 mod access;
 mod apply;
+mod audit;
 mod command;
 pub(crate) mod groups;
 mod key_capacity;
@@ -37,9 +38,11 @@ use quorate_proto::ids::{
     ClusterId, DirectoryVersion, FeatureLevel, GroupId, LogIndex, NodeId, OperationId, ReplicaId, TaskId, Term, TopicId,
 };
 use quorate_proto::time::LogTime;
-use quorate_proto::v1::{AuditRecord, Failover};
+use quorate_proto::v1::Failover;
 
 pub use apply::{Applied, ApplyOutcome};
+pub(crate) use audit::bounded;
+pub use audit::{AuditLog, Chain};
 pub use command::{CommandKind, Death, DirectoryCommand, Lease, Placement, REPLICATION_FACTOR};
 pub use groups::{
     ConsumerGroup, ConsumerGroups, GroupChange, GroupCommand, Member, MemberUpdate, Ownership, Subscription,
@@ -57,8 +60,6 @@ pub use topic_command::TopicCommand;
 
 /// The number of failover records retained.
 pub const MAX_FAILOVER_RECORDS: usize = 5_000;
-/// The number of audit records retained.
-pub const MAX_AUDIT_RECORDS: usize = 10_000;
 /// The number of purged replicas retained, for nodes that were offline during the purge. If an entry is evicted before
 /// its node has seen it, that replica's data stays on the node.
 pub const MAX_PURGED_REPLICAS: usize = 10_000;
@@ -89,7 +90,7 @@ pub struct Directory {
     access: Arc<AccessPolicy>,
     next_task: TaskId,
     tasks: VecDeque<Task>,
-    audit: VecDeque<AuditRecord>,
+    audit: AuditLog,
     /// The replicas of purged topics, with their nodes, oldest first.
     purged: VecDeque<(GroupId, ReplicaId, NodeId)>,
     feature_level: FeatureLevel,
@@ -117,7 +118,7 @@ impl Default for Directory {
             access: Arc::default(),
             next_task: TaskId(1),
             tasks: VecDeque::new(),
-            audit: VecDeque::new(),
+            audit: AuditLog::default(),
             purged: VecDeque::new(),
             feature_level: FIRST_LEVEL,
             consumer_groups: ConsumerGroups::default(),
@@ -261,9 +262,9 @@ impl Directory {
         &self.failovers
     }
 
-    /// The audit records of dangerous operations, oldest first.
+    /// The audit log.
     #[must_use]
-    pub fn audit(&self) -> &VecDeque<AuditRecord> {
+    pub fn audit(&self) -> &AuditLog {
         &self.audit
     }
 

@@ -9,7 +9,6 @@ use quorate_proto::control::{Permit, PermitKind};
 use quorate_proto::ids::{DirectoryVersion, GroupId, Incarnation, NodeId, PermitEpoch, ReplicaId, TaskId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
-use quorate_proto::v1::AuditRecord;
 
 use super::command::Lease;
 use super::{Applied, Directory};
@@ -37,11 +36,13 @@ impl Directory {
         self.topics.is_empty() && self.partitions.is_empty()
     }
 
-    /// Encodes the copy that data nodes cache. It omits the failover records and the members of consumer groups.
+    /// Encodes the copy that data nodes cache. It omits the failover records, the members of consumer groups, and
+    /// all but the newest audit records.
     #[must_use]
     pub fn encode_for_nodes(&self) -> Bytes {
         let mut copy = self.clone();
         copy.failovers.clear();
+        copy.audit.shorten_for_nodes();
         copy.consumer_groups.clear_members();
         copy.encode()
     }
@@ -95,13 +96,7 @@ impl Directory {
         advanced
     }
 
-    pub(super) fn rebuild(
-        &mut self,
-        at: LogTime,
-        state: &Bytes,
-        principal: String,
-        effect: String,
-    ) -> Result<Applied, Refusal> {
+    pub(super) fn rebuild(&mut self, at: LogTime, state: &Bytes) -> Result<Applied, Refusal> {
         let refuse = |what: String| {
             Refusal::new(Reason::PlanStale, what, "the directory", "call again without a plan, and review it")
         };
@@ -114,16 +109,8 @@ impl Directory {
                 "the rebuilt directory belongs to another cluster, or is not newer than the current one".to_owned(),
             ));
         }
-        *self = Self { applied: self.applied, ..rebuilt };
-        self.record_audit(AuditRecord {
-            at_us: at.0,
-            principal,
-            operation: "observer rebuild".to_owned(),
-            subject: "the directory".to_owned(),
-            arguments: "--from-nodes".to_owned(),
-            effect,
-            ..AuditRecord::default()
-        });
+        let interim = std::mem::replace(self, Self { applied: self.applied, ..rebuilt });
+        self.audit.resume_after_rebuild(at, &interim.audit);
         Ok(Applied::Rebuilt)
     }
 }

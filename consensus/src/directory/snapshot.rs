@@ -13,12 +13,12 @@ use quorate_proto::ids::{
 };
 use quorate_proto::internal as wire;
 use quorate_proto::time::LogTime;
-use quorate_proto::v1::{AuditRecord, Failover};
+use quorate_proto::v1::Failover;
 
 use super::command::{registration_from_wire, registration_to_wire, Lease};
 use super::schema::{MAX_SUPPORTED_LEVEL, SCHEMA};
 use super::topic_command::millis;
-use super::{ConsumerGroups, Deletion, Directory, Node, Partition, Task, Topic};
+use super::{AuditLog, ConsumerGroups, Deletion, Directory, Node, Partition, Task, Topic};
 
 /// Why a snapshot cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -80,7 +80,7 @@ impl Directory {
             next_task: self.next_task.get(),
             access: self.access.version().non_zero().map(|_| self.access.as_ref().into()),
             tasks: self.tasks.iter().map(task_to_wire).collect(),
-            audit: self.audit.iter().map(|record| record.encode_to_vec().into()).collect(),
+            audit: self.audit.records().cloned().collect(),
             operations: self.operations.iter().map(|o| Bytes::copy_from_slice(&o.to_bytes())).collect(),
             purged: self
                 .purged
@@ -143,9 +143,7 @@ impl Directory {
         for record in raw.failovers {
             state.failovers.push_back(Failover::decode(record).map_err(invalid_record)?);
         }
-        for record in raw.audit {
-            state.audit.push_back(AuditRecord::decode(record).map_err(invalid_record)?);
-        }
+        state.audit = AuditLog::restore(raw.audit);
         for record in raw.tasks {
             state.tasks.push_back(task_from_wire(record)?);
         }

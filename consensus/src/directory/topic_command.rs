@@ -10,7 +10,7 @@ use quorate_proto::internal::directory_command::Kind;
 
 use super::schema::{required_field, CommandError};
 
-/// A command for an existing topic. Those that an operator requests add an audit record.
+/// A command for an existing topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TopicCommand {
     /// Changes the topic's retention.
@@ -19,8 +19,6 @@ pub enum TopicCommand {
         topic: TopicId,
         /// The settings to change.
         change: RetentionChange,
-        /// The caller, for the audit record.
-        principal: String,
     },
     /// Hides the topic from clients, and starts its grace period.
     Delete {
@@ -28,17 +26,11 @@ pub enum TopicCommand {
         topic: TopicId,
         /// The time until the topic's data is purged.
         grace_period: Duration,
-        /// The caller, for the audit record.
-        principal: String,
-        /// The preview that the caller confirmed.
-        effect: String,
     },
     /// Restores a deleted topic.
     Restore {
         /// The topic.
         topic: TopicId,
-        /// The caller, for the audit record.
-        principal: String,
     },
     /// Counts down the grace period of a deleted topic, and purges the topic when no time is left.
     AdvanceGracePeriod {
@@ -72,20 +64,13 @@ impl TopicCommand {
 
     pub(super) fn to_wire(&self) -> Kind {
         match self {
-            Self::Alter { topic, change, principal } => Kind::AlterTopic(wire::AlterTopic {
-                topic_id: id(*topic),
-                settings: Some((*change).into()),
-                principal: principal.clone(),
-            }),
-            Self::Delete { topic, grace_period, principal, effect } => Kind::DeleteTopic(wire::DeleteTopic {
-                topic_id: id(*topic),
-                keep_ms: millis(*grace_period),
-                principal: principal.clone(),
-                effect: effect.clone(),
-            }),
-            Self::Restore { topic, principal } => {
-                Kind::RestoreTopic(wire::RestoreTopic { topic_id: id(*topic), principal: principal.clone() })
+            Self::Alter { topic, change } => {
+                Kind::AlterTopic(wire::AlterTopic { topic_id: id(*topic), settings: Some((*change).into()) })
             }
+            Self::Delete { topic, grace_period } => {
+                Kind::DeleteTopic(wire::DeleteTopic { topic_id: id(*topic), keep_ms: millis(*grace_period) })
+            }
+            Self::Restore { topic } => Kind::RestoreTopic(wire::RestoreTopic { topic_id: id(*topic) }),
             Self::AdvanceGracePeriod { topic, elapsed: by } => {
                 Kind::AgeDeletedTopic(wire::AgeDeletedTopic { topic_id: id(*topic), by_ms: millis(*by) })
             }
@@ -95,20 +80,14 @@ impl TopicCommand {
     pub(super) fn from_wire(raw: Kind) -> Result<Self, CommandError> {
         let topic = |bytes: &Bytes, message| required_field(TopicId::from_slice(bytes), message, "topic_id");
         Ok(match raw {
-            Kind::AlterTopic(raw) => Self::Alter {
-                topic: topic(&raw.topic_id, "AlterTopic")?,
-                change: RetentionChange::from(raw.settings),
-                principal: raw.principal,
-            },
+            Kind::AlterTopic(raw) => {
+                Self::Alter { topic: topic(&raw.topic_id, "AlterTopic")?, change: RetentionChange::from(raw.settings) }
+            }
             Kind::DeleteTopic(raw) => Self::Delete {
                 topic: topic(&raw.topic_id, "DeleteTopic")?,
                 grace_period: Duration::from_millis(raw.keep_ms),
-                principal: raw.principal,
-                effect: raw.effect,
             },
-            Kind::RestoreTopic(raw) => {
-                Self::Restore { topic: topic(&raw.topic_id, "RestoreTopic")?, principal: raw.principal }
-            }
+            Kind::RestoreTopic(raw) => Self::Restore { topic: topic(&raw.topic_id, "RestoreTopic")? },
             Kind::AgeDeletedTopic(raw) => Self::AdvanceGracePeriod {
                 topic: topic(&raw.topic_id, "AgeDeletedTopic")?,
                 elapsed: Duration::from_millis(raw.by_ms),

@@ -14,7 +14,6 @@ use quorate_proto::control::Retention;
 use quorate_proto::ids::{GroupId, NodeId, OperationId, ReplicaId, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
-use quorate_proto::v1::AuditRecord;
 
 use super::apply::ApplyResult;
 use super::{Applied, Deletion, Directory, Topic, TopicCommand, MAX_PURGED_REPLICAS};
@@ -56,7 +55,14 @@ impl Directory {
         self.purged.iter().filter(move |(.., on)| *on == node).map(|(group, replica, _)| (*group, *replica))
     }
 
-    pub(super) fn topic_command(&mut self, at: LogTime, operation: OperationId, command: TopicCommand) -> ApplyResult {
+    /// Adds to `effect` what only the state can tell, for the audit log.
+    pub(super) fn topic_command(
+        &mut self,
+        at: LogTime,
+        operation: OperationId,
+        command: TopicCommand,
+        effect: &mut String,
+    ) -> ApplyResult {
         if self.has_applied_operation(operation) {
             return Ok(Applied::Unchanged);
         }
@@ -66,28 +72,19 @@ impl Directory {
             return Err(Refusal::new(Reason::UnknownTopic, "the topic no longer exists", id.to_string(), action));
         };
         let name = topic.name.clone();
-        let record = |principal, verb: &str, arguments, effect| AuditRecord {
-            at_us: at.0,
-            principal,
-            operation: verb.to_owned(),
-            subject: name.clone(),
-            arguments,
-            effect,
-            ..AuditRecord::default()
-        };
-        let record = match (command, topic.deleted) {
-            (TopicCommand::Alter { change, principal, .. }, None) => {
+        match (command, topic.deleted) {
+            (TopicCommand::Alter { change, .. }, None) => {
                 let before = topic.retention;
                 topic.retention = change.apply_to(before);
-                record(principal, "topic alter", String::new(), describe_change(before, topic.retention))
+                *effect = describe_change(before, topic.retention);
             }
-            (TopicCommand::Delete { grace_period, principal, effect, .. }, None) if !grace_period.is_zero() => {
+            (TopicCommand::Delete { grace_period, .. }, None) if !grace_period.is_zero() => {
                 topic.deleted = Some(Deletion { at, remaining: grace_period });
                 self.topic_ids.remove(&name);
                 self.consumer_groups.on_topic_deleted(id);
-                record(principal, "topic delete", id.to_string(), effect)
+                *effect += &format!(" Its ID is {id}.");
             }
-            (TopicCommand::Restore { principal, .. }, Some(_)) => {
+            (TopicCommand::Restore { .. }, Some(_)) => {
                 if let Some(other) = self.topic_ids.get(&name) {
                     let what = format!("another topic now has this name ({other})");
                     let action = "delete the other topic first, or leave this one deleted";
@@ -95,7 +92,7 @@ impl Directory {
                 }
                 topic.deleted = None;
                 self.topic_ids.insert(name.clone(), id);
-                record(principal, "topic restore", id.to_string(), "the topic is served again".to_owned())
+                *effect = format!("the topic with ID {id} is served again");
             }
             (TopicCommand::AdvanceGracePeriod { elapsed: by, .. }, Some(deleted)) => {
                 let left = deleted.remaining.saturating_sub(by);
@@ -107,8 +104,7 @@ impl Directory {
             }
             // A concurrent command has already deleted or restored the topic.
             _ => return Ok(Applied::Unchanged),
-        };
-        self.record_audit(record);
+        }
         self.operations.insert(operation);
         self.bump_topology();
         Ok(Applied::TopicChanged)

@@ -13,7 +13,7 @@ const GROUP: GroupId = GroupId(2);
 
 fn apply(directory: &mut Directory, kind: CommandKind) {
     let index = directory.applied().0.next();
-    let command = DirectoryCommand { at: LogTime(1), operation: OperationId::NONE, kind };
+    let command = DirectoryCommand { at: LogTime(1), call: None, operation: OperationId::NONE, kind };
     directory.apply(index, Term(1), command).result.expect("the command is accepted");
 }
 

@@ -3,17 +3,21 @@
 use std::ops::Deref;
 use std::time::Duration;
 
+use quorate_proto::audit::RESULT_OK;
 use quorate_proto::control::{ObserverInfo, SessionDown};
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, OperationId, Term, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
+use quorate_proto::v1::AuditRecord;
 
+use super::audit::{Auditor, DenialQueue};
 use super::config::ObserverConfig;
 use super::effect::ObserverEffect;
+use super::event::Caller;
 use super::log::{AppliedCommand, DirectoryLog, Pending};
 use super::time::{ClusterClock, SteadyTime};
 use crate::arbiter::{ClusterView, DecisionInputs};
-use crate::directory::{CommandKind, Directory, DirectoryCommand};
+use crate::directory::{bounded, CommandKind, Directory, DirectoryCommand};
 use crate::effect::ReplicaEffect;
 use crate::lease::LeaseTable;
 use crate::policy::Policy;
@@ -31,6 +35,8 @@ pub struct SharedState<P: Policy> {
     pub steady: SteadyTime,
     /// Expiry times of the granted leases. Valid only while this observer leads.
     pub lease_table: LeaseTable,
+    auditor: Auditor,
+    denials: DenialQueue,
 }
 
 impl<P: Policy> SharedState<P> {
@@ -41,6 +47,8 @@ impl<P: Policy> SharedState<P> {
             clock: ClusterClock::default(),
             steady: SteadyTime::new(cfg.node(), cfg.members.len(), cfg.steady_time, now),
             lease_table: LeaseTable::default(),
+            auditor: Auditor::default(),
+            denials: DenialQueue::default(),
             cfg,
         }
     }
@@ -66,6 +74,11 @@ impl<P: Policy> SharedState<P> {
     pub fn observer_info(&self, observer: NodeId, now: BootTime) -> Option<&ObserverInfo> {
         let peers = self.view.observers(now).map(|(info, _)| info);
         std::iter::once(&self.cfg.me).chain(peers).find(|info| info.node == observer)
+    }
+
+    /// This observer's name in the audit log.
+    pub fn audit_name(&self) -> String {
+        format!("observer {}", self.cfg.node().get())
     }
 
     /// The refusal of a request that only the observer leader can serve.
@@ -146,13 +159,53 @@ impl<P: Policy> Context<'_, P> {
         self.emit(ObserverEffect::Session { session, message: Box::new(message) });
     }
 
+    /// Starts the audit record of a call. [`Self::propose_admin`] logs it with the change, and [`Self::refuse_admin`]
+    /// as a denial.
+    pub fn begin_admin(&mut self, ticket: Ticket, Caller { principal, address }: Caller, request: AuditRecord) {
+        let record = bounded(AuditRecord { principal, address, node: self.audit_name(), ..request });
+        self.state.auditor.begin(ticket, record);
+    }
+
+    /// The principal that made the call.
+    pub fn principal_of(&self, call: AdminCall) -> String {
+        self.auditor.call(call.ticket).map(|record| record.principal.clone()).unwrap_or_default()
+    }
+
+    /// Sets the effect in the call's audit record, such as the preview that the caller has confirmed.
+    pub fn describe_effect(&mut self, call: AdminCall, effect: String) {
+        self.state.auditor.set_effect(call.ticket, effect);
+    }
+
+    /// Records that a call with several steps has begun. Call it before the first step is proposed.
+    pub fn record_start(&mut self, call: AdminCall, effect: &str, subject: &str) -> Result<(), Refusal> {
+        let (at_us, result, effect) = (self.cluster_time().0, RESULT_OK.to_owned(), effect.to_owned());
+        let record = self.auditor.call(call.ticket).map(|call| AuditRecord { at_us, result, effect, ..call.clone() });
+        let kind = CommandKind::Audit(record.into_iter().collect());
+        self.append(OperationId::NONE, None, kind, Pending::Detached).map_err(|error| self.not_appended(error, subject))
+    }
+
+    /// Queues a denial for the audit log.
+    pub fn queue_denial(&mut self, denial: AuditRecord) {
+        self.state.denials.push(self.state.log.directory(), denial);
+    }
+
+    /// See [`DenialQueue::next_batch`].
+    pub fn next_denials(&mut self) -> Vec<AuditRecord> {
+        self.state.denials.next_batch(self.now, self.state.log.directory())
+    }
+
     /// Answers an administrative request with success, at the current directory version.
     pub fn answer_admin(&mut self, ticket: Ticket) {
+        self.state.auditor.on_success(ticket);
         let version = self.directory().version();
         self.emit(ObserverEffect::AdminAnswer { ticket, result: Ok(version) });
     }
 
     pub fn refuse_admin(&mut self, ticket: Ticket, refusal: Refusal) {
+        let at = self.cluster_time();
+        if let Some(denial) = self.state.auditor.on_refusal(self.now, at, ticket, &refusal) {
+            self.queue_denial(denial);
+        }
         self.emit(ObserverEffect::AdminAnswer { ticket, result: Err(refusal) });
     }
 
@@ -164,22 +217,40 @@ impl<P: Policy> Context<'_, P> {
 
     /// Proposes a command. Returns `false` if it was not appended; the sender or the next round then retries.
     pub fn propose(&mut self, kind: CommandKind, pending: Pending) -> bool {
-        self.append(OperationId::NONE, kind, pending).is_ok()
+        self.append(OperationId::NONE, None, kind, pending).is_ok()
+    }
+
+    /// Proposes a change that this observer's configuration asks for, with its audit record.
+    pub fn propose_audited(&mut self, kind: CommandKind, request: AuditRecord) -> bool {
+        let record = AuditRecord { principal: self.audit_name(), node: self.audit_name(), ..request };
+        self.append(OperationId::NONE, Some(record), kind, Pending::Detached).is_ok()
     }
 
     /// Proposes a command on behalf of `call`, which is answered when the command is applied.
     pub fn propose_admin(&mut self, call: AdminCall, kind: CommandKind, subject: &str) -> Result<(), Refusal> {
-        self.append(call.operation, kind, Pending::Admin(call.ticket)).map_err(|error| match error {
+        let record = self.auditor.call(call.ticket).cloned();
+        let appended = self.append(call.operation, record, kind, Pending::Admin(call.ticket));
+        appended.map_err(|error| self.not_appended(error, subject))
+    }
+
+    fn not_appended(&self, error: ProposeError, subject: &str) -> Refusal {
+        match error {
             ProposeError::Full => {
                 Refusal::new(Reason::Busy, "too many changes in progress", subject, "repeat the call")
                     .retry_after(Duration::from_millis(100))
             }
             ProposeError::NotLeader { .. } => self.not_leader(subject),
-        })
+        }
     }
 
-    fn append(&mut self, operation: OperationId, kind: CommandKind, pending: Pending) -> Result<(), ProposeError> {
-        let command = DirectoryCommand { at: self.cluster_time(), operation, kind };
+    fn append(
+        &mut self,
+        operation: OperationId,
+        call: Option<AuditRecord>,
+        kind: CommandKind,
+        pending: Pending,
+    ) -> Result<(), ProposeError> {
+        let command = DirectoryCommand { at: self.cluster_time(), operation, call: call.map(Box::new), kind };
         self.state.log.propose(self.now, &command, pending)
     }
 

@@ -12,6 +12,15 @@ use quorate_proto::v1;
 use crate::envelope::Envelope;
 use crate::space::DiskSample;
 
+/// Who makes an administrative request, for the audit log.
+#[derive(Clone, Debug, Default)]
+pub struct Caller {
+    /// The authenticated principal.
+    pub principal: String,
+    /// The IP address and port.
+    pub address: String,
+}
+
 /// An administrative request. It is answered when its command is applied.
 #[derive(Clone, Debug)]
 pub enum AdminRequest {
@@ -43,8 +52,6 @@ pub enum AdminRequest {
         change: RetentionChange,
         /// Identifies the call across retries.
         operation: OperationId,
-        /// The caller, for the audit record.
-        principal: String,
     },
     /// Deletes a topic according to a plan. Its data is retained for a grace period.
     DeleteTopic {
@@ -54,8 +61,6 @@ pub enum AdminRequest {
         plan: String,
         /// Identifies the call across retries.
         operation: OperationId,
-        /// The caller, for the audit record.
-        principal: String,
     },
     /// Restores a deleted topic.
     RestoreTopic {
@@ -65,24 +70,14 @@ pub enum AdminRequest {
         id: Option<TopicId>,
         /// Identifies the call across retries.
         operation: OperationId,
-        /// The caller, for the audit record.
-        principal: String,
     },
     /// Resets a consumer group's offsets according to a plan (protocol G3).
-    ResetGroup {
-        /// The request, with the token from [`plan_group_reset`](super::ObserverCore::plan_group_reset). Its
-        /// `operation_id` is ignored.
-        request: Box<v1::ResetGroupRequest>,
-        /// The caller, for the audit record.
-        principal: String,
-    },
-    /// Deletes a consumer group and its offsets (protocol G3).
-    DeleteGroup {
-        /// The group's name.
-        group: String,
-        /// The caller, for the audit record.
-        principal: String,
-    },
+    ///
+    /// The request has the token from [`plan_group_reset`](super::ObserverCore::plan_group_reset). Its `operation_id`
+    /// is ignored.
+    ResetGroup(Box<v1::ResetGroupRequest>),
+    /// Deletes the consumer group with this name, and its offsets (protocol G3).
+    DeleteGroup(String),
     /// Transfers a partition's leadership (protocol H1). Answered when the handoff has succeeded or failed.
     Handoff {
         /// `namespace/name`.
@@ -122,15 +117,11 @@ pub enum AdminRequest {
         node: String,
         /// The plan's token.
         plan: String,
-        /// The caller, for the audit record.
-        principal: String,
     },
     /// Rebuilds the directory from the data nodes' cached copies (protocol M5).
     Rebuild {
         /// The plan's token.
         plan: String,
-        /// The caller, for the audit record.
-        principal: String,
     },
     /// Changes the access policy (protocol A1). The shell has checked the caller's right to do so.
     Access(PolicyChange),
@@ -140,8 +131,6 @@ pub enum AdminRequest {
     AcceptTime {
         /// The plan's token.
         plan: String,
-        /// The caller, for the audit record.
-        principal: String,
     },
     /// Cancels a membership change whose new replica is still a learner.
     CancelTask(TaskId),
@@ -227,9 +216,13 @@ pub enum ObserverEvent {
     Admin {
         /// Addresses the answer.
         ticket: Ticket,
+        /// The caller, whose rights the shell has checked.
+        caller: Caller,
         /// The request.
         request: AdminRequest,
     },
+    /// This observer has refused a call for its credentials or rights. The record is for the audit log.
+    Denial(Box<v1::AuditRecord>),
     /// The requested snapshot file is durable.
     SnapshotSaved {
         /// Index of its last entry.

@@ -22,11 +22,13 @@
 //! | `health` | the observer's own health: disk, rejoin barrier, leadership transfer |
 //! | `time` | cluster time and steady time |
 //! | `admin` | administrative requests, their plans, and the input of `why` |
+//! | `audit` | the audit records of calls in progress, and denials that wait to be recorded |
 //!
 //! To add a part, write a type with private state whose methods take a `Context`, make it a field of
 //! [`ObserverCore`], and call it from `core/routing.rs`. A part never refers to [`ObserverCore`].
 
 mod admin;
+mod audit;
 mod config;
 mod context;
 mod control;

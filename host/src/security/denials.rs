@@ -2,10 +2,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use quorate_proto::groups::truncate;
 use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::v1::{AuditChain, AuditRecord};
 use tokio::sync::mpsc;
 
 use super::throttle::{network_of, Throttle};
@@ -34,6 +35,24 @@ pub struct Denial {
     pub message: String,
     /// The number of denials since the previous report that were not reported.
     pub suppressed: u64,
+}
+
+impl Denial {
+    /// Its audit record, with the current time. The observers add the reporting node.
+    pub(super) fn into_record(self) -> AuditRecord {
+        let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        AuditRecord {
+            chain: AuditChain::Denials.into(),
+            at_us: i64::try_from(since_epoch.as_micros()).unwrap_or(i64::MAX),
+            principal: self.principal,
+            address: self.address.to_string(),
+            operation: self.operation,
+            result: self.reason.as_str_name().to_owned(),
+            effect: self.message,
+            suppressed: self.suppressed,
+            ..AuditRecord::default()
+        }
+    }
 }
 
 #[derive(Debug)]

@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use quorate_proto::access::AccessPolicy;
 use quorate_proto::refusal::Refusal;
+use quorate_proto::v1::AuditRecord;
 use tokio::sync::{mpsc, watch};
 use tonic::codegen::http::HeaderValue;
 
@@ -86,6 +87,16 @@ impl Security {
     #[must_use]
     pub fn take_denials(&self) -> Option<mpsc::Receiver<Denial>> {
         self.0.as_ref()?.denials.take_receiver()
+    }
+
+    /// Starts a task that takes the denials, and passes each to `post` as an audit record.
+    pub fn forward_denials(&self, post: impl Fn(AuditRecord) + Send + 'static) {
+        let Some(mut denials) = self.take_denials() else { return };
+        tokio::spawn(async move {
+            while let Some(denial) = denials.recv().await {
+                post(denial.into_record());
+            }
+        });
     }
 
     /// The layer for a gRPC listener. `requirement` maps the path of a call to what it needs; `None` denies it.

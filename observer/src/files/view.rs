@@ -150,7 +150,7 @@ mod tests {
     fn directory(index: u64) -> Directory {
         let mut directory = Directory::default();
         let kind = CommandKind::Bootstrap(ClusterId(5));
-        let command = DirectoryCommand { at: LogTime(1), operation: OperationId::NONE, kind };
+        let command = DirectoryCommand { at: LogTime(1), call: None, operation: OperationId::NONE, kind };
         directory.apply(LogIndex(index), Term(1), command).result.expect("applies");
         directory
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use quorate_consensus::directory::Directory;
 use quorate_consensus::observer::{GroupEvent, GroupEventKind, RemovalCause};
 use quorate_proto::ids::{Incarnation, NodeId};
-use quorate_proto::v1::Failover;
+use quorate_proto::v1::{AuditChain, Failover};
 
 use super::metrics::Metrics;
 use crate::routes::RouteTable;
@@ -28,7 +28,7 @@ impl EventLog {
         Self {
             nodes: nodes(directory),
             last_failover_id: directory.failovers().back().map_or(0, |f| f.id),
-            last_audit_id: directory.audit().back().map_or(0, |record| record.id),
+            last_audit_id: directory.audit().chain(AuditChain::Admin).last_id(),
         }
     }
 
@@ -80,14 +80,15 @@ impl EventLog {
     }
 
     fn log_audit_records(&mut self, directory: &Directory) {
-        let audit = directory.audit();
-        for record in audit.range(audit.partition_point(|record| record.id <= self.last_audit_id)..) {
+        let chain = directory.audit().chain(AuditChain::Admin);
+        for record in chain.after(self.last_audit_id) {
             tracing::info!(
-                id = record.id, principal = %record.principal, operation = record.operation, subject = record.subject,
-                arguments = record.arguments, effect = record.effect, "audit record"
+                id = record.id, principal = %record.principal, address = record.address, operation = record.operation,
+                subject = record.subject, arguments = record.arguments, effect = record.effect, hash = record.hash,
+                "audit record"
             );
         }
-        self.last_audit_id = audit.back().map_or(0, |record| record.id);
+        self.last_audit_id = chain.last_id();
     }
 
     /// Logs the partitions whose leader changed.

@@ -19,6 +19,7 @@ mod shell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_consensus::observer::ObserverEvent;
 use quorate_host::event_loop;
 use quorate_host::listen;
 use quorate_host::signals;
@@ -84,6 +85,8 @@ async fn run(config: Arc<ObserverConfig>) -> Result<ExitAction, ObserverError> {
     let boot::Booted { mailbox, mut shell, sink, transport_config, mut data_dir, file_thread: files } =
         boot::boot(Arc::clone(&config), tls, security.clone(), closing)?;
     let sender = mailbox.sender();
+    let denials = sender.clone();
+    security.forward_denials(move |denial| denials.push(ShellEvent::Core(ObserverEvent::Denial(Box::new(denial)))));
     serve::start(serve::Services {
         clients,
         peers,

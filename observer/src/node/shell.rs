@@ -129,10 +129,10 @@ impl Shell {
                 self.replies.insert(ticket, reply);
                 self.dispatch(ObserverEvent::ExitNotice { ticket, notice });
             }
-            Request::Admin(request, reply) => {
+            Request::Admin(caller, request, reply) => {
                 let ticket = self.ticket();
                 self.replies.insert(ticket, reply);
-                self.dispatch(ObserverEvent::Admin { ticket, request });
+                self.dispatch(ObserverEvent::Admin { ticket, caller, request });
             }
             Request::PlanGroupReset(request, reply) => {
                 let _ = reply.send(self.core.plan_group_reset(self.clock.now(), &request));

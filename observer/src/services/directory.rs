@@ -19,12 +19,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request as Call, Response, Status};
 
-use super::{describe, explain, split, tasks, CoreHandle, Request, MAX_MESSAGE_BYTES};
+use super::{audit, describe, explain, split, tasks, CoreHandle, Request, MAX_MESSAGE_BYTES};
 use crate::routes::{ClientInfo, RouteFilter, PROTOCOL_VERSION};
 
 /// The number of failovers listed if the request has no limit.
 const DEFAULT_FAILOVER_LIMIT: u32 = 100;
-/// The number of tasks or audit records listed if the request has no limit.
+/// The number of tasks listed if the request has no limit.
 const DEFAULT_TASK_LIMIT: u32 = 100;
 
 /// Implements the `Directory` and `Admin` services.
@@ -64,11 +64,7 @@ impl DirectoryService {
         let topics = request.topics.iter().map(|name| full_name(name)).collect::<Result<Vec<_>, _>>()?;
         let (reply, watching) = oneshot::channel();
         let principal = access.watch_policy().map(|_| access.principal().clone());
-        self.core.try_send(Request::Watch(
-            ClientInfo::from_request(&request),
-            RouteFilter { topics, principal },
-            reply,
-        ))?;
+        self.core.try_send(Request::Watch(ClientInfo::from_request(&request), RouteFilter { topics }, reply))?;
         let routes = self.core.await_reply(watching).await??;
         Ok(Box::pin(ReceiverStream::new(routes).map(Ok)))
     }
@@ -96,20 +92,16 @@ impl DirectoryService {
         Ok(found)
     }
 
-    /// Like [`Self::admin`], but applies the request at most once per operation ID.
+    /// Like [`CoreHandle::admin`], but applies the request at most once per operation ID.
     pub(super) async fn admin_idempotent(
         &self,
+        access: &Access,
         id: &Bytes,
         subject: &str,
         request: AdminRequest,
     ) -> Result<(), Refusal> {
         let operation = parse_operation_id(subject, id)?;
-        self.admin(AdminRequest::Idempotent { operation, request: Box::new(request) }).await
-    }
-
-    /// Sends an administrative request to the core and waits for its outcome.
-    pub(super) async fn admin(&self, request: AdminRequest) -> Result<(), Refusal> {
-        self.core.admin(request).await
+        self.core.admin(access, AdminRequest::Idempotent { operation, request: Box::new(request) }).await
     }
 
     async fn partition(&self, name: String, number: PartitionNo) -> Result<v1::PartitionDescription, Refusal> {
@@ -133,17 +125,18 @@ impl DirectoryService {
         self.found_or_refuse(found, unknown).await
     }
 
-    async fn handoff(&self, request: v1::HandoffRequest) -> Result<v1::HandoffResponse, Refusal> {
+    async fn handoff(&self, access: &Access, request: v1::HandoffRequest) -> Result<v1::HandoffResponse, Refusal> {
         let v1::HandoffRequest { topic, partition, to_node: to, pin, operation_id } = request;
         let (topic, partition) = (full_name(&topic)?, PartitionNo(partition));
         let request = AdminRequest::Handoff { topic: topic.clone(), partition, to, pin };
-        self.admin_idempotent(&operation_id, &topic, request).await?;
+        self.admin_idempotent(access, &operation_id, &topic, request).await?;
         Ok(v1::HandoffResponse { partition: Some(self.partition(topic, partition).await?) })
     }
 
-    async fn drain(&self, request: v1::DrainNodeRequest) -> Result<v1::DrainNodeResponse, Refusal> {
+    async fn drain(&self, access: &Access, request: v1::DrainNodeRequest) -> Result<v1::DrainNodeResponse, Refusal> {
         let v1::DrainNodeRequest { node, drain: draining, operation_id } = request;
-        self.admin_idempotent(&operation_id, &node, AdminRequest::Drain { node: node.clone(), draining }).await?;
+        self.admin_idempotent(access, &operation_id, &node, AdminRequest::Drain { node: node.clone(), draining })
+            .await?;
         let node = self.core.query(move |core, _, now| describe::node_named(core, &node, now)).await?;
         Ok(v1::DrainNodeResponse { node })
     }
@@ -156,7 +149,7 @@ impl DirectoryService {
         let v1::ReplaceReplicaRequest { topic, partition, from_node: from, to_node: to, operation_id } = request;
         let (topic, partition) = (full_name(&topic)?, PartitionNo(partition));
         let request = AdminRequest::ReplaceReplica { topic: topic.clone(), partition, from, to };
-        self.admin_idempotent(&operation_id, &topic, request).await?;
+        self.admin_idempotent(&access, &operation_id, &topic, request).await?;
         let query = move |core: &quorate_consensus::observer::ObserverCore, now| {
             let directory = core.directory();
             let group = directory.topic_by_name(&topic)?.groups.get(usize::try_from(partition.get()).ok()?)?;
@@ -172,7 +165,6 @@ impl DirectoryService {
         access: &Access,
         request: v1::BreakGlassRequest,
     ) -> Result<v1::BreakGlassResponse, Refusal> {
-        let principal = access.principal().to_string();
         let v1::BreakGlassRequest { topic, partition, node, plan } = request;
         let (topic, partition) = (full_name(&topic)?, PartitionNo(partition));
         if plan.is_empty() {
@@ -182,7 +174,7 @@ impl DirectoryService {
             let plan = self.core.query(move |core, _, now| query(core, now)).await??;
             return Ok(v1::BreakGlassResponse { plan: plan.token, effect: plan.effect, done: false });
         }
-        self.admin(AdminRequest::BreakGlass { topic, partition, node, plan, principal }).await?;
+        self.core.admin(access, AdminRequest::BreakGlass { topic, partition, node, plan }).await?;
         Ok(v1::BreakGlassResponse { done: true, ..v1::BreakGlassResponse::default() })
     }
 
@@ -191,13 +183,12 @@ impl DirectoryService {
         access: &Access,
         request: v1::RebuildDirectoryRequest,
     ) -> Result<v1::RebuildDirectoryResponse, Refusal> {
-        let principal = access.principal().to_string();
         let plan = request.plan;
         if plan.is_empty() {
             let plan = self.core.query(|core, _, now| core.rebuild_plan(now)).await??;
             return Ok(v1::RebuildDirectoryResponse { plan: plan.token, effect: plan.effect, done: false });
         }
-        self.admin(AdminRequest::Rebuild { plan, principal }).await?;
+        self.core.admin(access, AdminRequest::Rebuild { plan }).await?;
         Ok(v1::RebuildDirectoryResponse { done: true, ..v1::RebuildDirectoryResponse::default() })
     }
 
@@ -211,10 +202,14 @@ impl DirectoryService {
         found.ok_or_else(|| unknown_task(&TaskId(id).to_string()))
     }
 
-    async fn unpin(&self, request: v1::UnpinLeaderRequest) -> Result<v1::UnpinLeaderResponse, Refusal> {
+    async fn unpin(
+        &self,
+        access: &Access,
+        request: v1::UnpinLeaderRequest,
+    ) -> Result<v1::UnpinLeaderResponse, Refusal> {
         let (topic, partition) = (full_name(&request.topic)?, PartitionNo(request.partition));
         let unpin = AdminRequest::Unpin { topic: topic.clone(), partition };
-        self.admin_idempotent(&request.operation_id, &topic, unpin).await?;
+        self.admin_idempotent(access, &request.operation_id, &topic, unpin).await?;
         Ok(v1::UnpinLeaderResponse { partition: Some(self.partition(topic, partition).await?) })
     }
 }
@@ -338,14 +333,12 @@ impl Directory for DirectoryService {
     }
 
     async fn list_audit(&self, call: Call<v1::ListAuditRequest>) -> Result<Response<v1::ListAuditResponse>, Status> {
-        let limit = call.into_inner().limit;
-        let limit = if limit == 0 { DEFAULT_TASK_LIMIT } else { limit } as usize;
-        let query = move |core: &quorate_consensus::observer::ObserverCore| {
-            let all = core.directory().audit();
-            let skip = all.len().saturating_sub(limit);
-            v1::ListAuditResponse { records: all.iter().skip(skip).cloned().collect() }
-        };
-        self.core.query(move |core, _, _| query(core)).await.map(Response::new).map_err(status)
+        let request = call.into_inner();
+        self.core
+            .query(move |core, _, _| audit::page(core.directory(), request))
+            .await
+            .map(Response::new)
+            .map_err(status)
     }
 
     async fn describe_task(
@@ -386,18 +379,21 @@ impl Admin for DirectoryService {
     }
 
     async fn handoff(&self, call: Call<v1::HandoffRequest>) -> Result<Response<v1::HandoffResponse>, Status> {
-        self.handoff(call.into_inner()).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        self.handoff(&access, request).await.map(Response::new).map_err(status)
     }
 
     async fn drain_node(&self, call: Call<v1::DrainNodeRequest>) -> Result<Response<v1::DrainNodeResponse>, Status> {
-        self.drain(call.into_inner()).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        self.drain(&access, request).await.map(Response::new).map_err(status)
     }
 
     async fn unpin_leader(
         &self,
         call: Call<v1::UnpinLeaderRequest>,
     ) -> Result<Response<v1::UnpinLeaderResponse>, Status> {
-        self.unpin(call.into_inner()).await.map(Response::new).map_err(status)
+        let (access, request) = split(call)?;
+        self.unpin(&access, request).await.map(Response::new).map_err(status)
     }
 
     async fn replace_replica(
@@ -421,15 +417,15 @@ impl Admin for DirectoryService {
         self.rebuild(&access, request).await.map(Response::new).map_err(status)
     }
 
-    async fn finalize(&self, _: Call<v1::FinalizeRequest>) -> Result<Response<v1::FinalizeResponse>, Status> {
-        self.admin(AdminRequest::Finalize).await.map_err(status)?;
+    async fn finalize(&self, call: Call<v1::FinalizeRequest>) -> Result<Response<v1::FinalizeResponse>, Status> {
+        let (access, _) = split(call)?;
+        self.core.admin(&access, AdminRequest::Finalize).await.map_err(status)?;
         let level = self.core.query(|core, _, _| core.directory().feature_level()).await.map_err(status)?;
         Ok(Response::new(v1::FinalizeResponse { feature_level: level.get() }))
     }
 
     async fn accept_time(&self, call: Call<v1::AcceptTimeRequest>) -> Result<Response<v1::AcceptTimeResponse>, Status> {
         let (access, v1::AcceptTimeRequest { plan }) = split(call)?;
-        let principal = access.principal().to_string();
         let preview = self.core.query(|core, _, now| core.time_plan(now)).await.map_err(status)?.map_err(status)?;
         let (cluster_time_us, effect) = (preview.time.0, preview.effect.to_owned());
         if plan.is_empty() {
@@ -440,14 +436,14 @@ impl Admin for DirectoryService {
                 effect,
             }));
         }
-        self.admin(AdminRequest::AcceptTime { plan, principal }).await.map_err(status)?;
+        self.core.admin(&access, AdminRequest::AcceptTime { plan }).await.map_err(status)?;
         Ok(Response::new(v1::AcceptTimeResponse { plan: String::new(), cluster_time_us, done: true, effect }))
     }
 
     async fn cancel_task(&self, call: Call<v1::CancelTaskRequest>) -> Result<Response<v1::TaskDescription>, Status> {
         let (access, v1::CancelTaskRequest { task: id, operation_id }) = split(call)?;
         let cancel = AdminRequest::CancelTask(TaskId(id));
-        self.admin_idempotent(&operation_id, &TaskId(id).to_string(), cancel).await.map_err(status)?;
+        self.admin_idempotent(&access, &operation_id, &TaskId(id).to_string(), cancel).await.map_err(status)?;
         self.task(&access, id).await.map(Response::new).map_err(status)
     }
 }

@@ -46,7 +46,7 @@ impl GroupsService {
         GroupsServer::new(Self { core }).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
-    async fn admin(&self, operation_id: &[u8], request: AdminRequest) -> Result<(), Refusal> {
+    async fn admin(&self, access: &Access, operation_id: &[u8], request: AdminRequest) -> Result<(), Refusal> {
         let operation = match OperationId::from_slice(operation_id) {
             Some(operation) => operation,
             None if operation_id.is_empty() => OperationId::NONE,
@@ -55,20 +55,19 @@ impl GroupsService {
                 return Err(Refusal::new(Reason::InvalidArgument, what, "consumer group", action));
             }
         };
-        self.core.admin(AdminRequest::Idempotent { operation, request: Box::new(request) }).await
+        self.core.admin(access, AdminRequest::Idempotent { operation, request: Box::new(request) }).await
     }
 
     async fn reset(&self, access: &Access, request: v1::ResetGroupRequest) -> Result<v1::ResetGroupResponse, Refusal> {
         access.require(Right::Manage, Resource::Group(&request.group))?;
         access.require(Right::Describe, Resource::Topic(&request.topic))?;
-        let principal = access.principal().to_string();
         if request.plan.is_empty() {
             let (reply, planned) = oneshot::channel();
             self.core.try_send(Request::PlanGroupReset(Box::new(request), reply))?;
             return self.core.await_reply(planned).await?;
         }
-        let execute = AdminRequest::ResetGroup { request: Box::new(request.clone()), principal };
-        self.admin(&request.operation_id, execute).await?;
+        let execute = AdminRequest::ResetGroup(Box::new(request.clone()));
+        self.admin(access, &request.operation_id, execute).await?;
         let partitions = self.core.query(move |core, _, _| core.executed_group_reset(&request)).await;
         let partitions = partitions.map_err(Refusal::with_unknown_outcome)?;
         Ok(v1::ResetGroupResponse { plan: String::new(), executed: true, partitions })
@@ -94,8 +93,7 @@ impl GroupsService {
     async fn delete(&self, access: &Access, request: v1::DeleteGroupRequest) -> Result<(), Refusal> {
         let v1::DeleteGroupRequest { group, operation_id } = request;
         access.require(Right::Manage, Resource::Group(&group))?;
-        let principal = access.principal().to_string();
-        self.admin(&operation_id, AdminRequest::DeleteGroup { group, principal }).await
+        self.admin(access, &operation_id, AdminRequest::DeleteGroup(group)).await
     }
 
     fn respond<T>(&self, result: Result<T, Refusal>) -> Result<Response<T>, Status> {

@@ -1,5 +1,6 @@
 //! The observer's gRPC services. They are stateless, and forward every request to the event loop that owns the core.
 
+mod audit;
 pub mod describe;
 mod directory;
 mod explain;
@@ -13,7 +14,7 @@ mod topics;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::observer::event::AdminRequest;
+use quorate_consensus::observer::event::{AdminRequest, Caller};
 use quorate_consensus::observer::ObserverCore;
 use quorate_host::event_loop::MailboxSender;
 use quorate_host::security::Access;
@@ -97,9 +98,10 @@ impl CoreHandle {
     }
 
     /// Sends an administrative request to the core and waits for its outcome.
-    async fn admin(&self, request: AdminRequest) -> Result<(), Refusal> {
+    async fn admin(&self, access: &Access, request: AdminRequest) -> Result<(), Refusal> {
+        let caller = Caller { principal: access.principal().to_string(), address: access.address().to_string() };
         let (reply, done) = oneshot::channel();
-        self.try_send(Request::Admin(request, reply))?;
+        self.try_send(Request::Admin(caller, request, reply))?;
         self.await_reply(done).await?.map_err(|refusal| self.with_leader_address(refusal))
     }
 

@@ -36,7 +36,8 @@ impl DirectoryService {
         let operation = parse_operation_id(&name, &request.operation_id)?;
         let retention = validate_retention(&name, retention)?;
         let topic_id = TopicId(rand::random());
-        self.admin(AdminRequest::CreateTopic { name: name.clone(), partitions, operation, topic_id, retention })
+        self.core
+            .admin(access, AdminRequest::CreateTopic { name: name.clone(), partitions, operation, topic_id, retention })
             .await?;
         self.topic(name).await
     }
@@ -47,14 +48,13 @@ impl DirectoryService {
         request: v1::AlterTopicRequest,
     ) -> Result<v1::TopicDescription, Refusal> {
         let name = authorize_topic(access, Right::Manage, &request.topic)?;
-        let principal = access.principal().to_string();
         let operation = parse_operation_id(&name, &request.operation_id)?;
         let change = RetentionChange::from(request.settings);
         if change == RetentionChange::default() {
             return Err(invalid_argument(&name, "the request changes no setting", "set a field of `settings`"));
         }
         validate_retention(&name, change.apply_to(Retention::default()))?;
-        self.admin(AdminRequest::AlterTopic { name: name.clone(), change, operation, principal }).await?;
+        self.core.admin(access, AdminRequest::AlterTopic { name: name.clone(), change, operation }).await?;
         self.topic(name).await
     }
 
@@ -64,14 +64,13 @@ impl DirectoryService {
         request: v1::DeleteTopicRequest,
     ) -> Result<v1::DeleteTopicResponse, Refusal> {
         let name = authorize_topic(access, Right::Manage, &request.topic)?;
-        let principal = access.principal().to_string();
         let plan = request.plan;
         if plan.is_empty() {
             let plan = self.core.query(move |core, _, now| core.deletion_plan(now, &name)).await??;
             return Ok(v1::DeleteTopicResponse { plan: plan.token, effect: plan.effect, done: false });
         }
         let operation = parse_operation_id(&name, &request.operation_id)?;
-        self.admin(AdminRequest::DeleteTopic { name, plan, operation, principal }).await?;
+        self.core.admin(access, AdminRequest::DeleteTopic { name, plan, operation }).await?;
         Ok(v1::DeleteTopicResponse { done: true, ..v1::DeleteTopicResponse::default() })
     }
 
@@ -81,7 +80,6 @@ impl DirectoryService {
         request: v1::RestoreTopicRequest,
     ) -> Result<v1::TopicDescription, Refusal> {
         let name = authorize_topic(access, Right::Manage, &request.topic)?;
-        let principal = access.principal().to_string();
         let operation = parse_operation_id(&name, &request.operation_id)?;
         let id = if request.topic_id.is_empty() {
             None
@@ -90,7 +88,7 @@ impl DirectoryService {
                 || invalid_argument(&name, "topic_id is not 16 bytes long", "see `quorate topic list --deleted`");
             Some(TopicId::from_slice(&request.topic_id).ok_or_else(unreadable)?)
         };
-        self.admin(AdminRequest::RestoreTopic { name: name.clone(), id, operation, principal }).await?;
+        self.core.admin(access, AdminRequest::RestoreTopic { name: name.clone(), id, operation }).await?;
         self.topic(name).await
     }
 }

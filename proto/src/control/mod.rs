@@ -396,6 +396,8 @@ pub enum SessionUp {
     FailoverTimings(FailoverTimings),
     /// The node's cached directory, encoded, for observers that have an older one or none (M5).
     Directory(Bytes),
+    /// A refused call or a failed login, for the audit log.
+    Denial(Box<crate::v1::AuditRecord>),
 }
 
 /// A message from an observer to a data node.

@@ -117,4 +117,6 @@ pub struct LastHeard {
     pub nodes: Vec<(NodeId, Incarnation, Duration)>,
     /// The sender's state for the rejoin barrier.
     pub rejoin: RejoinInfo,
+    /// Denials that the sender has not seen in the audit log yet.
+    pub denials: Vec<crate::v1::AuditRecord>,
 }

@@ -186,6 +186,7 @@ impl From<LastHeard> for wire::LastHeard {
             steady_time_us: table.steady_time.0,
             nodes: table.nodes.into_iter().map(heard).collect(),
             rejoin: Some(table.rejoin.into()),
+            denials: table.denials,
         }
     }
 }
@@ -204,6 +205,7 @@ impl TryFrom<wire::LastHeard> for LastHeard {
             steady_time: LogTime(raw.steady_time_us),
             nodes: raw.nodes.into_iter().map(heard).collect::<Result<_, ConvertError>>()?,
             rejoin: required(raw.rejoin, "LastHeard", "rejoin")?.try_into()?,
+            denials: raw.denials,
         })
     }
 }

@@ -124,6 +124,7 @@ impl From<SessionUp> for wire::SessionUp {
                 Kind::RequestPermit(wire::PermitRequest { group_id: group.get(), replica: replica.get() })
             }
             SessionUp::FailoverTimings(timings) => Kind::FailoverTimings(timings.into()),
+            SessionUp::Denial(record) => Kind::Denial(*record),
             SessionUp::Directory(snapshot) => Kind::Directory(wire::DirectorySnapshot { snapshot }),
         };
         Self { kind: Some(kind) }
@@ -150,6 +151,7 @@ impl TryFrom<wire::SessionUp> for SessionUp {
                 group: required(GroupId(ask.group_id).non_zero(), "PermitRequest", "group_id")?,
                 replica: required(ReplicaId(ask.replica).non_zero(), "PermitRequest", "replica")?,
             },
+            Kind::Denial(record) => Self::Denial(Box::new(record)),
             Kind::FailoverTimings(timings) => Self::FailoverTimings(timings.try_into()?),
             Kind::Directory(known) => Self::Directory(known.snapshot),
         })

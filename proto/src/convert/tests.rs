@@ -306,7 +306,7 @@ proptest! {
         let life = ObserverIncarnation { node: NodeId(9), incarnation: Incarnation(term), disk: DiskId(disk) };
         let last = (Term(term), LogIndex(7));
         let rejoin = RejoinInfo { disk: DiskId(disk), term: Term(term), last, heard: vec![life] };
-        let table = LastHeard { observer, wall: LogTime(wall), steady_time: LogTime(wall / 2), nodes, rejoin };
+        let table = LastHeard { observer, wall: LogTime(wall), steady_time: LogTime(wall / 2), nodes, rejoin, denials: vec![crate::v1::AuditRecord::default()] };
         prop_assert_eq!(LastHeard::try_from(wire::LastHeard::from(table.clone())), Ok(table));
     }
 }

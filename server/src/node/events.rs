@@ -28,6 +28,8 @@ pub enum ShellEvent {
     Request(CoreRequest),
     /// From an observer.
     Session(SessionEvent),
+    /// A refused call or a failed login, for the audit log.
+    Denial(Box<quorate_proto::v1::AuditRecord>),
     /// From the storage thread.
     Storage(StorageNotice),
     /// From the key index.

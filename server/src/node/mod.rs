@@ -90,7 +90,7 @@ async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError>
         tokio::spawn(telemetry::monitor_certificates(tls.clone()));
     }
     let boot::Node { mailbox, mut shell, services, storage_thread, mut data_dir } =
-        boot::boot(&config, tls.clone(), security, clients.usage())?;
+        boot::boot(&config, tls.clone(), security.clone(), clients.usage())?;
     services.start(clients, peers, &client_io);
     let post = mailbox.sender();
     for observer in &config.observers {
@@ -98,6 +98,8 @@ async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError>
         let on_event = move |event| post.push(ShellEvent::Session(event));
         tokio::spawn(crate::session::maintain(id, observer.address.clone(), tls.clone(), on_event));
     }
+    let denials = post.clone();
+    security.forward_denials(move |denial| denials.push(ShellEvent::Denial(Box::new(denial))));
     let signal_sender = post.clone();
     signals::on_shutdown(move || signal_sender.push(ShellEvent::Terminate))
         .map_err(|e| ServerError::io("cannot listen for signals", e))?;

@@ -77,6 +77,8 @@ pub struct Checkers {
     pub digests: digests::Digests,
     /// Directory hashes of the observers.
     pub directory: directory_agreement::Directories,
+    /// The audit log's chains.
+    pub audit: observers::audit_log::AuditChains,
     /// Access policies of the observers and of the nodes.
     pub access: access_policy::Policies,
     /// Low watermarks.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_client::core::routes::{PartitionRoute, TopicRoutes};
 use quorate_consensus::directory::Route;
 use quorate_consensus::effect::PersistWrite;
-use quorate_consensus::observer::event::AdminRequest;
+use quorate_consensus::observer::event::{AdminRequest, Caller};
 use quorate_consensus::observer::{ObserverCore, ObserverEffect, ObserverEvent};
 use quorate_consensus::policy::Policy;
 use quorate_proto::control::{DiskSpace, LeaseVerdict, LogIntegrity, PermitKind, SessionDown};
@@ -53,6 +53,11 @@ pub(crate) fn routes<P: Policy>(core: &ObserverCore<P>) -> Option<(u64, Arc<Topi
         partitions.insert(partition.number, route);
     }
     Some((directory.version().0, Arc::new(TopicRoutes::round_robin(topic.id, TOPIC, partitions))))
+}
+
+/// The caller of all admin calls.
+fn operator() -> Caller {
+    Caller { principal: "operator@sim".to_owned(), address: "client".to_owned() }
 }
 
 impl<P: Policy> World<P> {
@@ -167,7 +172,9 @@ impl<P: Policy> World<P> {
         if std::mem::replace(&mut observer.checked_index, applied) == applied {
             return;
         }
-        let mut result = checkers.directory.at(now, id, directory);
+        let mut result = checkers.directory.at(now, id, directory).and(checkers.audit.at(now, id, directory));
+        let denials = directory.audit().chain(quorate_proto::v1::AuditChain::Denials).last_id();
+        coverage.add("directories with audited refusals", u64::from(denials > 0));
         result = result.and(checkers.access.applied(now, directory.access_policy()));
         for partition in directory.partitions().values() {
             for permit in partition.open_permits.iter().chain(&partition.newest_permit) {
@@ -232,7 +239,7 @@ impl<P: Policy> World<P> {
             for at in arrivals {
                 let ticket = Ticket(self.fresh_id());
                 let request = AdminRequest::Idempotent { operation, request: Box::new(request.clone()) };
-                let event = Box::new(ObserverEvent::Admin { ticket, request });
+                let event = Box::new(ObserverEvent::Admin { ticket, caller: operator(), request });
                 self.at(at, Event::ToObserver(id, self.observers[&id].incarnation, event));
             }
         }
@@ -253,7 +260,7 @@ impl<P: Policy> World<P> {
                 retention: self.retention(),
             };
             let ticket = Ticket(self.fresh_id());
-            self.post_to_observer(id, ObserverEvent::Admin { ticket, request });
+            self.post_to_observer(id, ObserverEvent::Admin { ticket, caller: operator(), request });
         }
     }
 

@@ -229,17 +229,6 @@ impl Admin {
         .await
     }
 
-    /// Lists the audit log of dangerous operator actions, newest last.
-    ///
-    /// # Errors
-    /// As [`Self::create_topic`].
-    pub async fn list_audit(&self, timeout: u32) -> Result<Vec<v1::AuditRecord>, Refusal> {
-        let response = self
-            .call(|channel| async move { directory(channel).list_audit(v1::ListAuditRequest { limit: timeout }).await })
-            .await?;
-        Ok(response.records)
-    }
-
     /// Cancels a membership change while the new replica is still a learner.
     ///
     /// # Errors
@@ -394,7 +383,7 @@ impl Admin {
         }
     }
 
-    async fn attempt<R, F, Fut>(&self, address: &str, send: &F) -> Result<R, Refusal>
+    pub(super) async fn attempt<R, F, Fut>(&self, address: &str, send: &F) -> Result<R, Refusal>
     where
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,

@@ -1,7 +1,9 @@
 //! Administration calls to the observers: `cluster` has the handle, its retries and the cluster-wide calls; `topics`
 //! has the topic calls; `topic_wait` waits for the routes of a topic. `groups`, `group_reset` and `dead_letters` manage
-//! consumer groups, and also call the partition leaders. `security` manages users, roles and ACLs.
+//! consumer groups, and also call the partition leaders. `security` manages users, roles and ACLs, and `audit` reads
+//! the audit log.
 
+mod audit;
 pub(super) mod cluster;
 pub(super) mod dead_letters;
 pub(super) mod group_reset;

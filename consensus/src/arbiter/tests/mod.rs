@@ -109,7 +109,8 @@ impl Fixture {
             CommandKind::GrantLease { group: GROUP, lease },
         ] {
             let index = self.directory.applied().0.next();
-            let command = DirectoryCommand { at: LogTime(1), operation: quorate_proto::ids::OperationId::NONE, kind };
+            let command =
+                DirectoryCommand { at: LogTime(1), call: None, operation: quorate_proto::ids::OperationId::NONE, kind };
             self.directory.apply(index, Term(1), command).result.expect("applied");
         }
     }
@@ -129,8 +130,14 @@ impl Fixture {
     fn receive_gossip(&mut self, observer: u64, ages: &[(u64, u64)]) {
         let nodes = ages.iter().map(|(n, age)| (NodeId(*n), Incarnation(1), MS(*age))).collect();
         let observer = ObserverInfo { node: NodeId(observer), ..ObserverInfo::default() };
-        let table =
-            LastHeard { observer, wall: LogTime(1), steady_time: LogTime(1), nodes, rejoin: RejoinInfo::default() };
+        let table = LastHeard {
+            observer,
+            wall: LogTime(1),
+            steady_time: LogTime(1),
+            nodes,
+            rejoin: RejoinInfo::default(),
+            denials: Vec::new(),
+        };
         self.view.on_gossip(table, self.now);
     }
 }
@@ -162,7 +169,8 @@ fn the_longest_log_outranks_quorum_contact_in_a_joint_configuration() {
     let mut fixture = Fixture::new();
     let apply = |fixture: &mut Fixture, kind| {
         let index = fixture.directory.applied().0.next();
-        let command = DirectoryCommand { at: LogTime(1), operation: quorate_proto::ids::OperationId::NONE, kind };
+        let command =
+            DirectoryCommand { at: LogTime(1), call: None, operation: quorate_proto::ids::OperationId::NONE, kind };
         fixture.directory.apply(index, Term(1), command).result.expect("applied");
     };
     let (group, remove) = (GROUP, fixture.replica(1));
@@ -328,8 +336,12 @@ fn permits_for_one_partition_back_off_until_an_event() {
             if let Some(permit) = permit {
                 let index = fixture.directory.applied().0.next();
                 let kind = CommandKind::IssuePermits { death: None, permits: vec![permit] };
-                let command =
-                    DirectoryCommand { at: LogTime(1), operation: quorate_proto::ids::OperationId::NONE, kind };
+                let command = DirectoryCommand {
+                    at: LogTime(1),
+                    call: None,
+                    operation: quorate_proto::ids::OperationId::NONE,
+                    kind,
+                };
                 fixture.directory.apply(index, Term(1), command).result.expect("applied");
                 let newest = fixture.directory.partition(GROUP).and_then(|p| p.newest_permit.clone()).expect("issued");
                 arbiter.on_permit_applied(&newest, true, &fixture.timing, fixture.now);
@@ -397,7 +409,8 @@ fn issue(fixture: &mut Fixture, arbiter: &mut Arbiter) -> Option<Permit> {
     let permit = arbiter.examine(&fixture.inputs(), fixture.directory.partition(GROUP).expect("exists"))?;
     arbiter.on_permit_applied(&permit, true, &fixture.timing, fixture.now);
     let kind = CommandKind::IssuePermits { death: None, permits: vec![permit.clone()] };
-    let command = DirectoryCommand { at: LogTime(1), operation: quorate_proto::ids::OperationId::NONE, kind };
+    let command =
+        DirectoryCommand { at: LogTime(1), call: None, operation: quorate_proto::ids::OperationId::NONE, kind };
     let index = fixture.directory.applied().0.next();
     fixture.directory.apply(index, Term(1), command).result.expect("applied");
     Some(permit)

@@ -22,7 +22,14 @@ fn a_node_is_unreachable_only_if_another_observer_still_hears_it() {
     // The leader refused a new process of node 1, and the other observer has contact with that process.
     let nodes = vec![(NodeId(1), Incarnation(2), MS(10)), (NodeId(2), Incarnation::ZERO, MS(10))];
     let observer = ObserverInfo { node: NodeId(102), ..ObserverInfo::default() };
-    let table = LastHeard { observer, wall: LogTime(1), steady_time: LogTime(1), nodes, rejoin: RejoinInfo::default() };
+    let table = LastHeard {
+        observer,
+        wall: LogTime(1),
+        steady_time: LogTime(1),
+        nodes,
+        rejoin: RejoinInfo::default(),
+        denials: Vec::new(),
+    };
     for _ in 0..5 {
         fixture.view.record_hello(NodeId(1), fixture.now);
         fixture.now += MS(1_000);

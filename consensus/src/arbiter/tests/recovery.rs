@@ -6,7 +6,8 @@ use super::*;
 
 impl Fixture {
     fn command(&mut self, kind: CommandKind) {
-        let command = DirectoryCommand { at: LogTime(1), operation: quorate_proto::ids::OperationId::NONE, kind };
+        let command =
+            DirectoryCommand { at: LogTime(1), call: None, operation: quorate_proto::ids::OperationId::NONE, kind };
         let index = self.directory.applied().0.next();
         self.directory.apply(index, Term(1), command).result.expect("applied");
     }

@@ -20,7 +20,7 @@ pub struct GroupCommand {
 pub enum GroupChange {
     /// Changes the members, and rebalances the group (protocol G5, G6).
     Members(MemberUpdate),
-    /// Sets the group's offsets in all partitions of a topic (protocol G3). Adds an audit record.
+    /// Sets the group's offsets in all partitions of a topic (protocol G3).
     Reset {
         /// The topic.
         topic: TopicId,
@@ -29,11 +29,8 @@ pub enum GroupChange {
         /// The offsets, and the caller.
         reset: v1::GroupReset,
     },
-    /// Deletes the group and its offsets (protocol G3). Adds an audit record.
-    Delete {
-        /// The caller.
-        principal: String,
-    },
+    /// Deletes the group and its offsets (protocol G3).
+    Delete,
 }
 
 /// A batch of changes to a group's members. Items that no longer apply are skipped.

@@ -30,7 +30,7 @@ impl GroupCommand {
                 group_epoch: planned_at.get(),
                 reset: Some(reset.clone()),
             }),
-            GroupChange::Delete { principal } => Kind::Delete(wire::DeleteGroup { principal: principal.clone() }),
+            GroupChange::Delete => Kind::Delete(wire::DeleteGroup {}),
         };
         wire::GroupCommand { group: self.group.to_string(), kind: Some(kind) }
     }
@@ -47,7 +47,7 @@ impl GroupCommand {
                 planned_at: GroupEpoch(raw.group_epoch),
                 reset: required_field(raw.reset, "ResetGroup", "reset")?,
             },
-            Kind::Delete(raw) => GroupChange::Delete { principal: raw.principal },
+            Kind::Delete(_) => GroupChange::Delete,
         };
         Ok(Self { group: group_name(&raw.group)?, change })
     }

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use quorate_proto::groups::{GroupName, GROUPS_MAX, GROUP_PARTITIONS_MAX, TOPIC_GROUPS_MAX};
 use quorate_proto::ids::{GroupEpoch, OperationId, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
-use quorate_proto::time::LogTime;
+use quorate_proto::v1::AuditRecord;
 
 pub use command::{GroupChange, GroupCommand, MemberUpdate};
 pub use model::{ConsumerGroup, Member, Ownership, Subscription};
@@ -152,15 +152,15 @@ impl Directory {
     /// no new assignments or routes.
     pub(super) fn group_command<P: Policy>(
         &mut self,
-        at: LogTime,
         operation: OperationId,
         GroupCommand { group: name, change }: GroupCommand,
+        call: &mut AuditRecord,
     ) -> ApplyResult {
         if self.has_applied_operation(operation) {
             return Ok(Applied::Unchanged);
         }
         let groups = &mut self.consumer_groups;
-        let record = match change {
+        call.effect = match change {
             GroupChange::Members(update) => {
                 let subscriptions = |groups: &ConsumerGroups| groups.get(&name).map_or(0, |group| group.topics.len());
                 let before = subscriptions(groups);
@@ -173,9 +173,8 @@ impl Directory {
             GroupChange::Reset { topic, planned_at, reset } => {
                 groups.reset(&name, live_topic(&self.topics, topic, &name)?, planned_at, reset)?
             }
-            GroupChange::Delete { principal } => groups.delete(&name, principal, &self.topics)?,
+            GroupChange::Delete => groups.delete(&name, &call.principal, &self.topics)?,
         };
-        self.record_audit(quorate_proto::v1::AuditRecord { at_us: at.0, subject: name.to_string(), ..record });
         self.bump_topology();
         Ok(Applied::ConsumerGroupChanged)
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_proto::groups::{GroupDirective, GroupName};
 use quorate_proto::ids::{GroupEpoch, Offset, PartitionNo, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
-use quorate_proto::v1::{self, AuditRecord};
+use quorate_proto::v1;
 
 use super::tombstones::Tombstone;
 use super::{refusal, ConsumerGroups, Subscription};
@@ -102,19 +102,20 @@ impl ConsumerGroups {
         Err(refusal(Reason::GroupActive, what, name, "stop all its members first; see `quorate group describe`"))
     }
 
+    /// Returns the effect, for the audit log.
     pub(super) fn reset(
         &mut self,
         name: &GroupName,
         topic: &Topic,
         planned_at: GroupEpoch,
         reset: v1::GroupReset,
-    ) -> Result<AuditRecord, Refusal> {
+    ) -> Result<String, Refusal> {
         self.check_reset(name, topic, reset.undo)?;
         if self.epoch_of(name) != planned_at {
             let action = "call again without a plan, and review the new preview";
             return Err(refusal(Reason::PlanStale, "the group has changed since the preview", name, action));
         }
-        let record = reset_record(topic, &reset);
+        let effect = describe_reset(&reset);
         let epoch = self.next_epoch();
         let group = self.subscribe(name, topic);
         group.epoch = epoch;
@@ -123,15 +124,16 @@ impl ConsumerGroups {
         subscription.reset_epoch = epoch;
         subscription.principal.clone_from(&reset.principal);
         subscription.last_reset = Some(reset);
-        Ok(record)
+        Ok(effect)
     }
 
+    /// Returns the effect, for the audit log.
     pub(super) fn delete(
         &mut self,
         name: &GroupName,
-        principal: String,
+        principal: &str,
         topics: &BTreeMap<TopicId, Topic>,
-    ) -> Result<AuditRecord, Refusal> {
+    ) -> Result<String, Refusal> {
         self.check_deletion(name)?;
         let epoch = self.next_epoch();
         let used = self.groups.remove(name).unwrap_or_default().topics;
@@ -140,32 +142,21 @@ impl ConsumerGroups {
             topic: *topic,
             partitions: subscription.owners.len(),
             epoch,
-            principal: principal.clone(),
+            principal: principal.to_owned(),
         }));
         let names = used.keys().map(|id| topics.get(id).map_or_else(|| id.to_string(), |topic| topic.name.clone()));
-        let effect = match used.is_empty() {
+        Ok(match used.is_empty() {
             true => "the group had no offsets".to_owned(),
             false => format!("deleted the group's offsets in {}", bounded_list(names)),
-        };
-        Ok(AuditRecord { principal, operation: "group delete".to_owned(), effect, ..AuditRecord::default() })
+        })
     }
 }
 
-fn reset_record(topic: &Topic, reset: &v1::GroupReset) -> AuditRecord {
+fn describe_reset(reset: &v1::GroupReset) -> String {
     let offset = |offset: Option<u64>| offset.map_or_else(|| "none".to_owned(), |offset| offset.to_string());
     let moves =
         reset.partitions.iter().map(|p| format!("{}: {} -> {}", p.partition, offset(p.before), offset(p.after)));
-    let (operation, arguments) = match reset.undo {
-        true => ("group undo", format!("--topic {}", topic.name)),
-        false => ("group reset", format!("--topic {} --to {}", topic.name, reset.target)),
-    };
-    AuditRecord {
-        principal: reset.principal.clone(),
-        operation: operation.to_owned(),
-        arguments,
-        effect: format!("offsets by partition: {}", bounded_list(moves)),
-        ..AuditRecord::default()
-    }
+    format!("offsets by partition: {}", bounded_list(moves))
 }
 
 /// Joins the items with commas, and only counts those beyond [`AUDIT_LIST_BYTES`].

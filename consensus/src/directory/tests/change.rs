@@ -101,8 +101,7 @@ fn an_abandoned_replica_gets_no_lease_even_after_the_first_replacement() {
     fixture.begin(fixture.replica(3), 4).expect("node 4 is free");
     let permit = Permit { kind: PermitKind::SoleSurvivor, ..fixture.permit(1, 2).remove(0) };
     let permit = Permit { epoch: PermitEpoch(2), ..permit };
-    let (principal, effect) = ("operator".to_owned(), "continues alone".to_owned());
-    fixture.apply(CommandKind::BreakGlass { permit, principal, effect }).result.expect("issued");
+    fixture.apply(CommandKind::BreakGlass { permit }).result.expect("issued");
     let partition = fixture.0.partition(GROUP).expect("there");
     assert_eq!((partition.sole_survivor, partition.majority(), partition.change), (Some(alone), 1, None));
     assert!(fixture.0.task(TaskId(1)).expect("kept").ended_at.is_some(), "the change in progress has ended");

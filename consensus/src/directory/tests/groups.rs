@@ -14,7 +14,7 @@ fn name(group: usize) -> GroupName {
 }
 
 fn member(topic: TopicId) -> Member {
-    let (name, principal) = ("m".repeat(GROUP_NAME_MAX), "p".repeat(64));
+    let (name, principal) = ("m".repeat(GROUP_NAME_MAX), "p".repeat(PRINCIPAL_MAX));
     Member { name, principal, topic, joined_at: LogTime(i64::MAX), revoke_timeout: Duration::from_secs(300) }
 }
 
@@ -50,7 +50,7 @@ impl Fixture {
             target: "t".repeat(100),
             undo: false,
             partitions: (0..count).map(partition).collect(),
-            principal: "p".repeat(64),
+            principal: "p".repeat(PRINCIPAL_MAX),
             at_us: i64::MAX,
         };
         let planned_at = self.0.consumer_groups().epoch_of(&name(group));
@@ -58,7 +58,7 @@ impl Fixture {
     }
 
     fn delete_group(&mut self, group: usize) {
-        self.change_group(group, GroupChange::Delete { principal: "p".repeat(64) }).unwrap();
+        self.change_group(group, GroupChange::Delete).unwrap();
     }
 
     fn group(&self, group: usize) -> ConsumerGroup {
@@ -142,10 +142,8 @@ fn groups_at_their_limits_fit_in_a_snapshot_and_in_the_assignments() {
     let assignments =
         quorate_proto::internal::SessionDown::from(SessionDown::Assignments(fixture.0.assignments_for(NodeId(1))));
     assert!(assignments.encoded_len() * scale < 16 << 20, "{}", assignments.encoded_len() * scale);
-    let (mut wide, topics) = Fixture::with_topics(1, 200);
-    wide.reset(0, topics[0]).unwrap();
-    let longest_topic_name = 2 * quorate_proto::limits::TOPIC_NAME_MAX;
-    let audit = (wide.0.audit()[0].encoded_len() + longest_topic_name) * MAX_AUDIT_RECORDS;
+    // The capacity of both chains of the audit log.
+    let audit = 10 << 20;
     let snapshot = fixture.0.consumer_groups.to_wire().encoded_len() * scale + audit;
     assert!(snapshot < 40 << 20, "{snapshot}");
 }

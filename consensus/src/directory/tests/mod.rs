@@ -7,9 +7,11 @@ mod topics;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
+use quorate_proto::access::PRINCIPAL_MAX;
 use quorate_proto::control::{Hello, LeadershipEnd, LockProof, Permit, PermitKind, Retention};
 use quorate_proto::ids::*;
 use quorate_proto::time::LogTime;
+use quorate_proto::v1::AuditRecord;
 use quorate_proto::v1::{Failover, Reason};
 
 use super::*;
@@ -58,7 +60,10 @@ impl Fixture {
     }
 
     fn apply_as(&mut self, operation: OperationId, kind: CommandKind) -> ApplyOutcome {
-        let command = DirectoryCommand { at: LogTime(5), operation, kind };
+        let is_audited = matches!(kind, CommandKind::Topic(_) | CommandKind::ConsumerGroup(_));
+        let call = is_audited
+            .then(|| Box::new(AuditRecord { principal: "p".repeat(PRINCIPAL_MAX), ..AuditRecord::default() }));
+        let command = DirectoryCommand { at: LogTime(5), call, operation, kind };
         let decoded = DirectoryCommand::decode(command.encode()).expect("own encoding");
         assert_eq!(decoded_without_cluster(&decoded), decoded_without_cluster(&command));
         let index = self.0.applied().0.next();
@@ -317,8 +322,8 @@ fn commands_from_a_newer_version_fail_to_decode() {
     let unknown = wire::DirectoryCommand { schema: SCHEMA, ..Default::default() };
     assert_eq!(DirectoryCommand::decode(unknown.encode_to_vec().into()), Err(CommandError::UnknownKind));
     let state = wire::DirectoryState { schema: SCHEMA + 1, ..Default::default() }.encode_to_vec().into();
-    let rebuilt = CommandKind::Rebuild { snapshot: state, principal: "a test".into(), effect: String::new() };
-    let rebuilt = DirectoryCommand { at: LogTime(1), operation: OperationId::NONE, kind: rebuilt }.encode();
+    let rebuilt = CommandKind::Rebuild { snapshot: state };
+    let rebuilt = DirectoryCommand { at: LogTime(1), call: None, operation: OperationId::NONE, kind: rebuilt }.encode();
     assert!(matches!(DirectoryCommand::decode(rebuilt), Err(CommandError::State(_))), "newer observers would apply it");
 }
 

@@ -7,7 +7,6 @@ use quorate_proto::control::RetentionChange;
 use super::*;
 
 const HOUR: Duration = Duration::from_secs(3_600);
-const OPERATOR: &str = "anonymous@127.0.0.1";
 
 impl Fixture {
     fn apply_topic_command(&mut self, command: TopicCommand) -> Result<Applied, quorate_proto::refusal::Refusal> {
@@ -15,13 +14,12 @@ impl Fixture {
     }
 
     fn delete(&mut self, topic: TopicId) {
-        let (principal, effect) = (OPERATOR.to_owned(), "everything".to_owned());
-        let done = self.apply_topic_command(TopicCommand::Delete { topic, grace_period: 72 * HOUR, principal, effect });
+        let done = self.apply_topic_command(TopicCommand::Delete { topic, grace_period: 72 * HOUR });
         assert_eq!(done, Ok(Applied::TopicChanged));
     }
 
     fn restore(&mut self, topic: TopicId) -> Result<Applied, quorate_proto::refusal::Refusal> {
-        self.apply_topic_command(TopicCommand::Restore { topic, principal: OPERATOR.to_owned() })
+        self.apply_topic_command(TopicCommand::Restore { topic })
     }
 
     fn id(&self, name: &str) -> TopicId {
@@ -81,27 +79,21 @@ fn altered_settings_reach_the_assignments_and_are_audited() {
     assert!(fixture.0.assignments_for(NodeId(1)).replicas[0].retention.is_unlimited());
     let change = RetentionChange { age: Some(Some(24 * HOUR)), ..RetentionChange::default() };
     let before = fixture.0.topology_version();
-    fixture
-        .apply_topic_command(TopicCommand::Alter { topic, change, principal: OPERATOR.to_owned() })
-        .expect("altered");
+    fixture.apply_topic_command(TopicCommand::Alter { topic, change }).expect("altered");
     assert!(fixture.0.topology_version() > before, "nodes get new assignments");
     let change = RetentionChange { bytes: Some(Some(1 << 30)), ..RetentionChange::default() };
-    fixture
-        .apply_topic_command(TopicCommand::Alter { topic, change, principal: OPERATOR.to_owned() })
-        .expect("altered");
+    fixture.apply_topic_command(TopicCommand::Alter { topic, change }).expect("altered");
     let kept = fixture.0.assignments_for(NodeId(1)).replicas[0].retention;
     assert_eq!(kept, Retention { age: Some(24 * HOUR), bytes: Some(1 << 30), ..Retention::default() });
-    let record = fixture.0.audit().back().expect("audited");
-    assert_eq!((record.operation.as_str(), record.principal.as_str()), ("topic alter", OPERATOR));
+    let record = fixture.0.audit().records().last().expect("audited");
+    assert_eq!((record.result.as_str(), record.at_us), ("OK", 5));
     assert!(record.effect.contains("1 GiB") && record.effect.contains("before: for 1 d"), "{}", record.effect);
 
     let change = RetentionChange { until_consumed: Some(true), trace_bytes: Some(0), ..RetentionChange::default() };
-    fixture
-        .apply_topic_command(TopicCommand::Alter { topic, change, principal: OPERATOR.to_owned() })
-        .expect("altered");
+    fixture.apply_topic_command(TopicCommand::Alter { topic, change }).expect("altered");
     let expected = Retention { until_consumed: true, trace_bytes: Some(0), ..kept };
     assert_eq!(fixture.0.assignments_for(NodeId(1)).replicas[0].retention, expected);
-    let effect = &fixture.0.audit().back().expect("audited").effect;
+    let effect = &fixture.0.audit().records().last().expect("audited").effect;
     let changed = "retain until consumed: true (before: false); trace history: off (before: 1 MiB per partition)";
     assert!(effect.ends_with(changed), "{effect}");
 }
@@ -158,8 +150,7 @@ fn a_late_duplicate_of_a_topic_operation_changes_nothing() {
         retention: Retention::default(),
     };
     fixture.apply_as(OperationId(1), make()).result.expect("made");
-    let (principal, effect) = (OPERATOR.to_owned(), String::new());
-    let delete = TopicCommand::Delete { topic: TopicId(9), grace_period: HOUR, principal, effect };
+    let delete = TopicCommand::Delete { topic: TopicId(9), grace_period: HOUR };
     let delete = CommandKind::Topic(delete);
     fixture.apply_as(OperationId(2), delete.clone()).result.expect("deleted");
     let late = fixture.apply_as(OperationId(1), make());

@@ -37,15 +37,11 @@ pub fn plan<P: Policy>(state: &SharedState<P>, now: BootTime) -> Result<TimePlan
     Ok(TimePlan { token: plan_token::issue(&basis(state), time), time, effect: EFFECT })
 }
 
-pub fn execute<P: Policy>(
-    ctx: &mut Context<'_, P>,
-    call: AdminCall,
-    token: &str,
-    principal: String,
-) -> Result<(), Refusal> {
+pub fn execute<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, token: &str) -> Result<(), Refusal> {
     let TimePlan { time, effect, .. } = plan(ctx, ctx.now)?;
     plan_token::verify(token, &basis(ctx), time, SUBJECT, "cluster time jumped again, or was already accepted")?;
     // An unknown steady time is zero, and so counts as a forward jump.
     let forward = time.since(ctx.steady.own(ctx.now)) > CLOCK_JUMP_THRESHOLD;
-    ctx.propose_admin(call, CommandKind::AcceptTime { principal, effect: effect.to_owned(), forward }, SUBJECT)
+    ctx.describe_effect(call, effect.to_owned());
+    ctx.propose_admin(call, CommandKind::AcceptTime { forward }, SUBJECT)
 }

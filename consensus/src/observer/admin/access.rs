@@ -8,8 +8,9 @@ use quorate_proto::time::BootTime;
 
 use super::rebuild;
 use crate::directory::CommandKind;
+use crate::observer::audit::describe;
 use crate::observer::context::{AdminCall, Context};
-use crate::observer::log::Pending;
+use crate::observer::event::AdminRequest;
 use crate::observer::nodes::Sessions;
 use crate::policy::Policy;
 
@@ -57,9 +58,10 @@ impl InitialAdmin {
         // A node does not register with a directory that is unrelated to its cached one (M5).
         let is_in_use = !directory.nodes().is_empty() || waited >= WAIT_FOR_NODES;
         if is_in_use && sessions.nodes_with_newer_directory(ctx).is_empty() {
-            let command = CommandKind::Access(PolicyChange::InitialAdmin(principal.clone()));
+            let change = PolicyChange::InitialAdmin(principal.clone());
+            let record = describe(&AdminRequest::Access(change.clone()));
             self.next_attempt = ctx.now + RETRY_DELAY;
-            ctx.propose(command, Pending::Detached);
+            ctx.propose_audited(CommandKind::Access(change), record);
         }
     }
 }

@@ -121,7 +121,6 @@ pub fn execute<P: Policy>(
     name: PartitionName<'_>,
     node: &str,
     token: &str,
-    principal: String,
 ) -> Result<(), Refusal> {
     let (plan, subject) = (plan(ctx, ctx.now, arbiter, name, node)?, subject(name, node));
     plan_token::verify(token, &plan.basis, ctx.cluster_time(), &subject, "the logs changed, or the plan expired")?;
@@ -131,6 +130,7 @@ pub fn execute<P: Policy>(
         let busy = Refusal::new(Reason::Busy, what, subject, "repeat the call with the same plan");
         return Err(busy.retry_after(COMMIT_LATENCY));
     }
-    let command = CommandKind::BreakGlass { permit: plan.permit, principal, effect: plan.effect.join("; ") };
+    ctx.describe_effect(call, plan.effect.join("; "));
+    let command = CommandKind::BreakGlass { permit: plan.permit };
     ctx.propose_admin(call, command, &subject)
 }

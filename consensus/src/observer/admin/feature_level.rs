@@ -41,16 +41,14 @@ pub fn finalize_before_first_topic<P: Policy>(ctx: &mut Context<'_, P>) {
 pub fn finalize<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall) -> Result<(), Refusal> {
     ctx.ensure_leading(SUBJECT)?;
     let (level, own) = (common_level(ctx), ctx.cfg.me.feature_level.max(FIRST_LEVEL));
-    if level > ctx.directory().feature_level() {
-        return ctx.propose_admin(call, CommandKind::Finalize(level), SUBJECT);
-    }
-    if level < own {
+    let current = ctx.directory().feature_level();
+    if level <= current && level < own {
         let older = supported_levels(ctx).into_iter().filter(|(_, level)| *level < own);
         let older: Vec<String> = older.map(|(name, level)| format!("{name} ({level})")).collect();
         let what = format!("this observer supports {own}, but these nodes do not: {}", older.join(", "));
         let action = "upgrade them, then repeat the call";
         return Err(Refusal::new(Reason::RefusedUnsafe, what, SUBJECT, action));
     }
-    ctx.answer_admin(call.ticket);
-    Ok(())
+    ctx.describe_effect(call, format!("the cluster uses {}; before: {current}", level.max(current)));
+    ctx.propose_admin(call, CommandKind::Finalize(level), SUBJECT)
 }

@@ -32,6 +32,9 @@ pub fn hand_off<P: Policy>(
         return ctx.propose_admin(call, CommandKind::SetPin { group, node: Some(to) }, &subject);
     }
     let permit = plan_handoff(&inputs, partition, to)?;
+    // The leadership may move even if this observer fails before the handoff ends.
+    ctx.record_start(call, "the handoff has begun", &subject)?;
+    ctx.describe_effect(call, "the handoff is complete".to_owned());
     controller.begin_handoff(ctx, (permit, to), HandoffRequest { call, pin });
     Ok(())
 }

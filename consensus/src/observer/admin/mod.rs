@@ -25,9 +25,10 @@ pub mod topics;
 use quorate_proto::ids::{OperationId, Ticket};
 use quorate_proto::refusal::Refusal;
 
+use super::audit::describe;
 use super::context::{AdminCall, Context};
 use super::control::Controller;
-use super::event::AdminRequest;
+use super::event::{AdminRequest, Caller};
 use super::groups::{self, ResetPlans};
 use super::health::{DiskHealth, RejoinBarrier};
 use super::nodes::Sessions;
@@ -43,7 +44,14 @@ pub struct AdminHandler<'a> {
 }
 
 impl AdminHandler<'_> {
-    pub fn handle<P: Policy>(&mut self, ctx: &mut Context<'_, P>, ticket: Ticket, request: AdminRequest) {
+    pub fn handle<P: Policy>(
+        &mut self,
+        ctx: &mut Context<'_, P>,
+        ticket: Ticket,
+        caller: Caller,
+        request: AdminRequest,
+    ) {
+        ctx.begin_admin(ticket, caller, describe(&request));
         if let Err(refusal) = self.dispatch(ctx, AdminCall { ticket, operation: OperationId::NONE }, request) {
             ctx.refuse_admin(ticket, refusal);
         }
@@ -74,21 +82,15 @@ impl AdminHandler<'_> {
                 let topic = topics::NewTopic { name, id: topic_id, partitions, retention };
                 topics::create(ctx, call_with(operation), self.disk, self.sessions, topic)
             }
-            AdminRequest::AlterTopic { name, change, operation, principal } => {
-                topics::alter(ctx, call_with(operation), &name, change, principal)
+            AdminRequest::AlterTopic { name, change, operation } => {
+                topics::alter(ctx, call_with(operation), &name, change)
             }
-            AdminRequest::DeleteTopic { name, plan, operation, principal } => {
-                topics::delete(ctx, call_with(operation), &name, &plan, principal)
+            AdminRequest::DeleteTopic { name, plan, operation } => {
+                topics::delete(ctx, call_with(operation), &name, &plan)
             }
-            AdminRequest::RestoreTopic { name, id, operation, principal } => {
-                topics::restore(ctx, call_with(operation), &name, id, principal)
-            }
-            AdminRequest::ResetGroup { request, principal } => {
-                self.reset_plans.execute(ctx, call, self.sessions, &request, &principal)
-            }
-            AdminRequest::DeleteGroup { group, principal } => {
-                groups::delete(ctx, call, self.sessions, &group, &principal)
-            }
+            AdminRequest::RestoreTopic { name, id, operation } => topics::restore(ctx, call_with(operation), &name, id),
+            AdminRequest::ResetGroup(request) => self.reset_plans.execute(ctx, call, self.sessions, &request),
+            AdminRequest::DeleteGroup(group) => groups::delete(ctx, call, self.sessions, &group),
             AdminRequest::Handoff { topic, partition, to, pin } => {
                 leaders::hand_off(ctx, call, self.controller, (&topic, partition), &to, pin)
             }
@@ -98,13 +100,11 @@ impl AdminHandler<'_> {
                 replicas::replace(ctx, call, (&topic, partition), &from, &to)
             }
             AdminRequest::CancelTask(task) => replicas::cancel_task(ctx, call, task),
-            AdminRequest::BreakGlass { topic, partition, node, plan, principal } => {
-                break_glass::execute(ctx, call, self.controller.arbiter(), (&topic, partition), &node, &plan, principal)
+            AdminRequest::BreakGlass { topic, partition, node, plan } => {
+                break_glass::execute(ctx, call, self.controller.arbiter(), (&topic, partition), &node, &plan)
             }
-            AdminRequest::Rebuild { plan, principal } => {
-                rebuild::execute(ctx, call, self.sessions, self.rejoin, &plan, principal)
-            }
-            AdminRequest::AcceptTime { plan, principal } => accept_time::execute(ctx, call, &plan, principal),
+            AdminRequest::Rebuild { plan } => rebuild::execute(ctx, call, self.sessions, self.rejoin, &plan),
+            AdminRequest::AcceptTime { plan } => accept_time::execute(ctx, call, &plan),
             AdminRequest::Access(change) => access::change(ctx, call, self.sessions, change),
             AdminRequest::Finalize => feature_level::finalize(ctx, call),
         }

@@ -115,11 +115,11 @@ pub fn execute<P: Policy>(
     sessions: &Sessions,
     rejoin: &RejoinBarrier,
     token: &str,
-    principal: String,
 ) -> Result<(), Refusal> {
     let plan = plan(ctx, ctx.now, sessions, rejoin)?;
     plan_token::verify(token, &plan.basis, ctx.cluster_time(), SUBJECT, "the directory changed, or the plan expired")?;
-    let command = CommandKind::Rebuild { snapshot: plan.snapshot, principal, effect: plan.effect.join("; ") };
+    ctx.describe_effect(call, plan.effect.join("; "));
+    let command = CommandKind::Rebuild { snapshot: plan.snapshot };
     ctx.propose_admin(call, command, SUBJECT)
 }
 

@@ -85,7 +85,6 @@ pub fn alter<P: Policy>(
     call: AdminCall,
     name: &str,
     change: RetentionChange,
-    principal: String,
 ) -> Result<(), Refusal> {
     let topic = live_topic(ctx, name)?;
     let old_keys = topic.retention.key_window_limits().min;
@@ -95,7 +94,7 @@ pub fn alter<P: Policy>(
         let holders = partitions.flat_map(|partition| partition.replicas.iter().map(|(_, node)| *node));
         check_key_capacity(&ctx.inputs(), name, holders, old_keys, new_keys)?;
     }
-    let command = TopicCommand::Alter { topic: topic.id, change, principal };
+    let command = TopicCommand::Alter { topic: topic.id, change };
     ctx.propose_admin(call, CommandKind::Topic(command), &subject(name))
 }
 
@@ -115,18 +114,13 @@ pub fn deletion_plan<P: Policy>(state: &SharedState<P>, now: BootTime, name: &st
     Ok(DeletionPlan { token: plan_token::issue(&basis, state.clock.read(now)), effect, topic: topic.id, basis })
 }
 
-pub fn delete<P: Policy>(
-    ctx: &mut Context<'_, P>,
-    call: AdminCall,
-    name: &str,
-    token: &str,
-    principal: String,
-) -> Result<(), Refusal> {
+pub fn delete<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, name: &str, token: &str) -> Result<(), Refusal> {
     let (plan, subject) = (deletion_plan(ctx, ctx.now, name)?, subject(name));
     let hint = "the topic was re-created, or the plan expired";
     plan_token::verify(token, &plan.basis, ctx.cluster_time(), &subject, hint)?;
-    let (keep, effect) = (ctx.cfg.timing.deleted_topic_retention, plan.effect.join(" "));
-    let command = TopicCommand::Delete { topic: plan.topic, grace_period: keep, principal, effect };
+    ctx.describe_effect(call, plan.effect.join(" "));
+    let keep = ctx.cfg.timing.deleted_topic_retention;
+    let command = TopicCommand::Delete { topic: plan.topic, grace_period: keep };
     ctx.propose_admin(call, CommandKind::Topic(command), &subject)
 }
 
@@ -135,12 +129,11 @@ pub fn restore<P: Policy>(
     call: AdminCall,
     name: &str,
     id: Option<TopicId>,
-    principal: String,
 ) -> Result<(), Refusal> {
     let subject = subject(name);
     ctx.ensure_leading(&subject)?;
     let topic = ctx.directory().deleted_topic_by_name(name, id)?.id;
-    ctx.propose_admin(call, CommandKind::Topic(TopicCommand::Restore { topic, principal }), &subject)
+    ctx.propose_admin(call, CommandKind::Topic(TopicCommand::Restore { topic }), &subject)
 }
 
 /// Looks up a topic that is not deleted. Leader only.

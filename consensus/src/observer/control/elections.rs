@@ -159,7 +159,7 @@ pub fn send_permits<P: Policy>(ctx: &mut Context<'_, P>, permits: &[Permit]) {
 fn send_uncommitted<P: Policy>(ctx: &mut Context<'_, P>, kind: &CommandKind) {
     let mut ahead = ctx.directory().clone();
     let (index, term) = ahead.applied();
-    let command = DirectoryCommand { at: LogTime::ZERO, operation: OperationId::NONE, kind: kind.clone() };
+    let command = DirectoryCommand { at: LogTime::ZERO, call: None, operation: OperationId::NONE, kind: kind.clone() };
     if let Ok(Applied::Permits { issued, .. }) = ahead.apply_as::<P>(index.next(), term, command).result {
         send_permits(ctx, &issued);
     }

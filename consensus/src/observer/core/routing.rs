@@ -2,10 +2,11 @@
 //!
 //! The decisions are in the parts. This file fixes only the order in which they run.
 
-use quorate_proto::control::{Hello, LastHeard, SessionUp};
+use quorate_proto::control::{DiskSpace, Hello, LastHeard, SessionUp};
 use quorate_proto::ids::{GroupId, LogIndex, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
+use quorate_proto::v1::AuditRecord;
 use raft::eraftpb::Entry;
 
 use super::ObserverCore;
@@ -70,10 +71,14 @@ impl<P: Policy> ObserverCore<P> {
                 let ctx = &mut self.state.context(now, out);
                 self.exit_notices.on_notice(ctx, ticket, &notice, |ctx, death| self.controller.on_exit(ctx, death));
             }
-            ObserverEvent::Admin { ticket, request } => {
+            ObserverEvent::Admin { ticket, caller, request } => {
                 let Self { state, controller, sessions, disk, rejoin, groups, .. } = self;
                 let mut admin = AdminHandler { controller, sessions, disk, rejoin, reset_plans: groups.plans() };
-                admin.handle(&mut state.context(now, out), ticket, request);
+                admin.handle(&mut state.context(now, out), ticket, caller, request);
+            }
+            ObserverEvent::Denial(denial) => {
+                let node = self.state.audit_name();
+                self.state.context(now, out).queue_denial(AuditRecord { node, ..*denial });
             }
             ObserverEvent::RoutesPushed { version } => self.controller.on_routes_pushed(version, now),
         }
@@ -107,16 +112,18 @@ impl<P: Policy> ObserverCore<P> {
         let accepted = self.directory().time_accepted();
         out.extend(self.state.steady.advance(&self.state.clock, accepted, now).map(ObserverEffect::SaveSteadyTime));
         let (rejoin_info, steady) = (self.rejoin.own_status(&self.state), self.state.steady.own(now));
+        let denials = if self.is_leading() { Vec::new() } else { self.state.context(now, out).next_denials() };
         out.push(ObserverEffect::Gossip(LastHeard {
             observer: self.info(),
             wall,
             steady_time: steady,
             nodes,
             rejoin: rejoin_info,
+            denials,
         }));
     }
 
-    fn on_gossip(&mut self, now: BootTime, gossip: LastHeard, out: &mut Effects) {
+    fn on_gossip(&mut self, now: BootTime, mut gossip: LastHeard, out: &mut Effects) {
         let from = gossip.observer.node;
         if !self.state.cfg.members.contains(&from) || from == self.state.cfg.node() {
             return;
@@ -126,7 +133,11 @@ impl<P: Policy> ObserverCore<P> {
         if self.rejoin.on_gossip(&mut self.state.context(now, out), &gossip) {
             self.advance_rejoin(now, out);
         }
-        self.controller.on_gossip(&mut self.state.context(now, out), gossip);
+        let (ctx, denials) = (&mut self.state.context(now, out), std::mem::take(&mut gossip.denials));
+        if ctx.is_leading() {
+            denials.into_iter().for_each(|denial| ctx.queue_denial(denial));
+        }
+        self.controller.on_gossip(ctx, gossip);
     }
 
     fn advance_rejoin(&mut self, now: BootTime, out: &mut Effects) {
@@ -147,6 +158,11 @@ impl<P: Policy> ObserverCore<P> {
         self.purge_timers.on_round(ctx);
         self.initial_admin.on_round(ctx, &self.sessions);
         self.controller.record_outages(ctx);
+        // Strangers must not use up the space that is kept for the protocol's own commands (protocol B5).
+        let denials = ctx.next_denials();
+        if !denials.is_empty() && self.disk.space_level() != DiskSpace::Full {
+            ctx.propose(CommandKind::Audit(denials), Pending::Detached);
+        }
     }
 
     // Sessions with data nodes.
@@ -171,6 +187,9 @@ impl<P: Policy> ObserverCore<P> {
             }
             (SessionUp::RequestPermit { group, .. }, _) => self.controller.on_permit_request(ctx, group),
             (SessionUp::Directory(snapshot), _) => self.sessions.on_cached_directory(ctx, session, &snapshot),
+            (SessionUp::Denial(denial), Some((node, _))) => {
+                ctx.queue_denial(AuditRecord { node: format!("node {}", node.get()), ..*denial });
+            }
             (SessionUp::FailoverTimings(timings), _) => self.controller.on_election_timings(ctx, timings),
         }
     }

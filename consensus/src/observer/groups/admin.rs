@@ -80,7 +80,6 @@ impl ResetPlans {
         call: AdminCall,
         nodes: &Sessions,
         request: &ResetGroupRequest,
-        principal: &str,
     ) -> Result<(), Refusal> {
         ensure_serving(ctx, nodes)?;
         let (group, topic) = validate(ctx.directory(), request)?;
@@ -99,7 +98,7 @@ impl ResetPlans {
             target: plan.target.clone(),
             undo: plan.undo,
             partitions: plan.partitions.clone(),
-            principal: request::principal(principal),
+            principal: ctx.principal_of(call),
             at_us: ctx.cluster_time().0,
         };
         let change = GroupChange::Reset { topic: plan.topic, planned_at: plan.epoch, reset };
@@ -196,11 +195,10 @@ pub fn delete<P: Policy>(
     call: AdminCall,
     nodes: &Sessions,
     group: &str,
-    principal: &str,
 ) -> Result<(), Refusal> {
     ensure_serving(ctx, nodes)?;
     let group: GroupName = group.parse()?;
     ctx.directory().consumer_groups().check_deletion(&group)?;
-    let change = GroupChange::Delete { principal: request::principal(principal) };
+    let change = GroupChange::Delete;
     ctx.propose_admin(call, CommandKind::ConsumerGroup(GroupCommand { group, change }), SUBJECT)
 }

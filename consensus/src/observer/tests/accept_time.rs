@@ -6,7 +6,7 @@ use crate::observer::event::AdminRequest;
 use quorate_proto::time::LogTime;
 
 fn accept(cluster: &mut TestCluster, plan: &str) -> Result<DirectoryVersion, quorate_proto::refusal::Refusal> {
-    let request = AdminRequest::AcceptTime { plan: plan.to_owned(), principal: "anonymous@test".to_owned() };
+    let request = AdminRequest::AcceptTime { plan: plan.to_owned() };
     let ticket = cluster.send_admin(&request);
     cluster.run_until("an answer", |w| w.admin.contains_key(&ticket));
     cluster.admin[&ticket].clone()
@@ -33,7 +33,7 @@ fn an_accepted_time_plan_is_audited_and_sent_to_the_nodes() {
     assert!(at >= shown.time, "{at} {}", shown.time);
     cluster.run(MS(1_500));
     assert_eq!(last_time_accepted(&cluster), at);
-    assert_eq!(cluster.directory().audit().back().expect("audited").operation, "cluster accept-time");
+    assert_eq!(cluster.last_change().operation, "cluster accept-time");
     assert_eq!(accept(&mut cluster, &shown.token).expect_err("it was executed").reason, Reason::PlanStale);
 }
 

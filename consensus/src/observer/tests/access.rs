@@ -120,7 +120,7 @@ fn apply_all(commands: Vec<(u128, PolicyChange)>) -> (Directory, Vec<Option<Reas
     let mut directory = Directory::default();
     let apply = |(index, (operation, change))| {
         let (operation, kind) = (OperationId(operation), CommandKind::Access(change));
-        let command = DirectoryCommand { at: LogTime(1), operation, kind };
+        let command = DirectoryCommand { at: LogTime(1), call: None, operation, kind };
         let command = DirectoryCommand::decode(command.encode()).expect("decodes");
         directory.apply(LogIndex(index), Term(1), command).result.err().map(|refusal| refusal.reason)
     };

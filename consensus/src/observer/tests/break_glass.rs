@@ -54,7 +54,6 @@ fn a_plan_stays_valid_while_the_arbiter_proposes_another_permit() {
         partition: quorate_proto::ids::PartitionNo(0),
         node: format!("n{}", left.get()),
         plan: plan(&cluster, left).token,
-        principal: "operator".to_owned(),
     };
     let leader = cluster.leader().expect("observers are led");
     let followers: Vec<NodeId> = cluster.cores.keys().copied().filter(|id| *id != leader).collect();

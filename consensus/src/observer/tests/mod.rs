@@ -2,6 +2,7 @@
 
 mod accept_time;
 mod access;
+mod audit;
 mod break_glass;
 mod disk;
 mod feature_level;

@@ -36,7 +36,7 @@ pub(super) fn plan(cluster: &TestCluster) -> Result<crate::observer::RebuildPlan
 }
 
 pub(super) fn rebuild(cluster: &mut TestCluster, plan: &str) -> Result<(), Reason> {
-    let request = AdminRequest::Rebuild { plan: plan.to_owned(), principal: "a test".to_owned() };
+    let request = AdminRequest::Rebuild { plan: plan.to_owned() };
     let ticket = cluster.send_admin(&request);
     cluster.run_until("an answer", |w| w.admin.contains_key(&ticket));
     cluster.admin[&ticket].clone().map(|_| ()).map_err(|refusal| refusal.reason)
@@ -109,7 +109,7 @@ fn a_rebuild_waits_for_old_leases_and_fences_everything_older() {
     assert!(partition.permit_epoch > PermitEpoch(77) && partition.lease.expect("leased").term >= lease.term);
     assert!(after.version() > before.version() && after.topology_version() > before.topology_version());
     assert!(partition.open_permits.len() >= 3, "earlier permits count as open");
-    assert!(after.audit().back().expect("a record").operation.contains("observer rebuild"));
+    assert!(cluster.last_change().operation.contains("observer rebuild"));
     assert_eq!(rebuild(&mut cluster, &shown.token), Err(Reason::RefusedUnsafe), "a second rebuild is refused");
     // New IDs lie above any that the lost observers may have issued.
     let newest = before.partitions().keys().max().copied().expect("some");

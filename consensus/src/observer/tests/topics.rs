@@ -11,8 +11,8 @@ fn delete(
     plan: &str,
     operation: u128,
 ) -> Result<DirectoryVersion, quorate_proto::refusal::Refusal> {
-    let (name, plan, principal) = (NAME.to_owned(), plan.to_owned(), "anonymous@test".to_owned());
-    let request = AdminRequest::DeleteTopic { name, plan, operation: OperationId(operation), principal };
+    let (name, plan) = (NAME.to_owned(), plan.to_owned());
+    let request = AdminRequest::DeleteTopic { name, plan, operation: OperationId(operation) };
     let ticket = cluster.send_admin(&request);
     cluster.run_until("an answer", |w| w.admin.contains_key(&ticket));
     cluster.admin[&ticket].clone()
@@ -44,9 +44,9 @@ fn a_topic_is_deleted_by_a_plan_and_audited() {
     assert_eq!(delete(&mut cluster, "0000-00", 5).expect_err("no such plan").reason, Reason::PlanStale);
     delete(&mut cluster, &shown.token, 6).expect("deleted");
     assert!(cluster.directory().topic_by_name(NAME).is_none());
-    let record = cluster.directory().audit().back().expect("audited").clone();
+    let record = cluster.last_change().clone();
     assert_eq!((record.operation.as_str(), record.subject.as_str()), ("topic delete", NAME));
-    assert_eq!(record.effect, shown.effect.join(" "));
+    assert!(record.effect.starts_with(&shown.effect.join(" ")), "{}", record.effect);
     delete(&mut cluster, &shown.token, 6).expect("a retry gets the same answer");
     assert_eq!(delete(&mut cluster, &shown.token, 7).expect_err("another one").reason, Reason::UnknownTopic);
     assert_eq!(last_assignments(&cluster, 2).0, [(group(), true)]);
@@ -113,7 +113,6 @@ fn a_topic_whose_keys_do_not_fit_is_refused_with_a_suggestion() {
         name: "default/wide".to_owned(),
         change: RetentionChange { keys: Some(400_000), ..RetentionChange::default() },
         operation: OperationId(59),
-        principal: String::new(),
     };
     let ticket = cluster.send_admin(&wide);
     cluster.run_until("an answer", |w| w.admin.contains_key(&ticket));
@@ -124,13 +123,8 @@ fn a_topic_whose_keys_do_not_fit_is_refused_with_a_suggestion() {
     assert_eq!(kept(&cluster), Some(100_000));
     let alter = |cluster: &mut TestCluster, operation, keys| {
         let change = RetentionChange { keys: Some(keys), ..RetentionChange::default() };
-        let (name, principal) = ("default/wide".to_owned(), String::new());
-        let ticket = cluster.send_admin(&AdminRequest::AlterTopic {
-            name,
-            change,
-            operation: OperationId(operation),
-            principal,
-        });
+        let name = "default/wide".to_owned();
+        let ticket = cluster.send_admin(&AdminRequest::AlterTopic { name, change, operation: OperationId(operation) });
         cluster.run_until("an answer", |w| w.admin.contains_key(&ticket));
         cluster.admin[&ticket].clone()
     };
@@ -171,9 +165,8 @@ fn a_restored_topic_keeps_its_leader() {
     delete(&mut cluster, &token, 5).expect("deleted");
     cluster.run(Duration::from_secs(3));
     assert_eq!(led_by(&cluster, group()), leader, "its leases are renewed meanwhile");
-    let (name, principal) = (NAME.to_owned(), String::new());
-    let ticket =
-        cluster.send_admin(&AdminRequest::RestoreTopic { name, id: None, operation: OperationId(6), principal });
+    let name = NAME.to_owned();
+    let ticket = cluster.send_admin(&AdminRequest::RestoreTopic { name, id: None, operation: OperationId(6) });
     cluster.run_until("an answer", |w| w.admin.contains_key(&ticket));
     assert!(cluster.admin[&ticket].is_ok());
     assert_eq!(cluster.directory().topic_by_name(NAME).map(|t| t.groups.clone()), Some(vec![group()]));

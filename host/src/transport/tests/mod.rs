@@ -283,6 +283,7 @@ fn frames_arrive_in_order_one_per_class_and_flush() {
             a.transport.send(NodeId(77), TrafficClass::Control, Box::new(envelope(index)));
         }
         let heard = LastHeard {
+            denials: Vec::new(),
             observer: ObserverInfo { node: NodeId(1), name: "o1".into(), ..ObserverInfo::default() },
             wall: LogTime(-5),
             steady_time: LogTime(6),

@@ -26,11 +26,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_consensus::node::effect::ObserverTarget;
 use quorate_consensus::node::{NodeCore, NodeEffect, NodeEvent};
 use quorate_host::clock::Clock;
 use quorate_host::event_loop::EventHandler;
 use quorate_host::transport::Transport;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
+use quorate_proto::control::SessionUp;
 
 pub(super) use disk::DiskMonitor;
 pub(super) use lifecycle::{ExitReason, Lifecycle};
@@ -175,6 +177,10 @@ impl EventHandler for Shell {
             ShellEvent::Core(event) => Some(event),
             ShellEvent::Request(request) => Some(self.requests.register(request, self.clock.now())),
             ShellEvent::Session(event) => Some(self.observers.on_event(event)),
+            ShellEvent::Denial(denial) => {
+                self.observers.send(ObserverTarget::All, SessionUp::Denial(denial));
+                None
+            }
             ShellEvent::Storage(notice) => self.on_storage(notice),
             ShellEvent::Keys(notice) => self.replicas.on_key_index(notice),
             ShellEvent::Wal(notice) => self.on_wal(notice),

@@ -2,5 +2,6 @@
 
 pub mod access_policy;
 pub mod admin_calls;
+pub mod audit_log;
 pub mod directory_agreement;
 pub mod directory_rebuild;

@@ -65,7 +65,7 @@ impl<P: Policy> World<P> {
         }
         self.coverage.count("clock jumps accepted");
         self.clocks.trusted.push(self.client.wall_offset_us);
-        self.send_admin_request(&AdminRequest::AcceptTime { plan: plan.token, principal: "operator@sim".to_owned() });
+        self.send_admin_request(&AdminRequest::AcceptTime { plan: plan.token });
     }
 
     /// Returns true if expiry is paused on any partition.

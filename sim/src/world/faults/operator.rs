@@ -16,9 +16,6 @@ use crate::plan::Fault;
 use crate::world::observer::host;
 use crate::world::{Event, World, OBSERVERS, PARTITIONS, TOPIC};
 
-/// The operator's principal in the audit log.
-const PRINCIPAL: &str = "operator@sim";
-
 /// The operator's pending work.
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
@@ -137,8 +134,8 @@ impl<P: Policy> World<P> {
             };
             let Some(node) = self.data_nodes().iter().max_by_key(length).map(|id| id.0.to_string()) else { continue };
             if let Ok(preview) = core.break_glass_plan(clock, (TOPIC, partition), &node) {
-                let (topic, plan, principal) = (TOPIC.to_owned(), preview.token, PRINCIPAL.to_owned());
-                return Ok(AdminRequest::BreakGlass { topic, partition, node, plan, principal });
+                let (topic, plan) = (TOPIC.to_owned(), preview.token);
+                return Ok(AdminRequest::BreakGlass { topic, partition, node, plan });
             }
         }
         Err("break-glass plans refused")
@@ -189,5 +186,5 @@ fn plan_rebuild<P: Policy>(core: &ObserverCore<P>, clock: BootTime) -> Result<Ad
     if preview.effect.iter().any(|line| line.starts_with("not connected")) {
         return Err("rebuilds that wait for a node");
     }
-    Ok(AdminRequest::Rebuild { plan: preview.token, principal: PRINCIPAL.to_owned() })
+    Ok(AdminRequest::Rebuild { plan: preview.token })
 }

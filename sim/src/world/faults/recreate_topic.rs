@@ -42,8 +42,8 @@ impl<P: Policy> World<P> {
             return;
         };
         let operation = OperationId(u128::from(self.fresh_id()) << 64);
-        let (name, plan, principal) = (TOPIC.to_owned(), plan.token, "operator@sim".to_owned());
-        self.send_admin_request(&AdminRequest::DeleteTopic { name, plan, operation, principal });
+        let (name, plan) = (TOPIC.to_owned(), plan.token);
+        self.send_admin_request(&AdminRequest::DeleteTopic { name, plan, operation });
     }
 
     /// Aborts the client's producer if the routes show a new topic with the same name.

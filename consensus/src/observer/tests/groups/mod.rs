@@ -117,8 +117,8 @@ impl TestCluster {
 
     fn delete_topic(&mut self) {
         let plan = self.cores[&self.leader().expect("led")].deletion_plan(self.now, TOPIC).expect("a plan").token;
-        let (name, principal) = (TOPIC.to_owned(), String::new());
-        let request = AdminRequest::DeleteTopic { name, plan, operation: OperationId::NONE, principal };
+        let name = TOPIC.to_owned();
+        let request = AdminRequest::DeleteTopic { name, plan, operation: OperationId::NONE };
         self.execute_admin(0, request).expect("deleted");
     }
 

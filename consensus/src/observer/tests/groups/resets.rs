@@ -46,7 +46,7 @@ fn planned(
 }
 
 fn admin_request(request: &ResetGroupRequest) -> AdminRequest {
-    AdminRequest::ResetGroup { request: Box::new(request.clone()), principal: "ops".to_owned() }
+    AdminRequest::ResetGroup(Box::new(request.clone()))
 }
 
 fn execute(cluster: &mut TestCluster, request: &ResetGroupRequest) -> Result<(), Reason> {
@@ -54,7 +54,7 @@ fn execute(cluster: &mut TestCluster, request: &ResetGroupRequest) -> Result<(),
 }
 
 fn delete() -> AdminRequest {
-    AdminRequest::DeleteGroup { group: GROUP.to_owned(), principal: "ops".to_owned() }
+    AdminRequest::DeleteGroup(GROUP.to_owned())
 }
 
 fn offsets(cluster: &TestCluster) -> Vec<Option<u64>> {
@@ -74,7 +74,12 @@ fn a_reset_sets_the_previewed_offsets_and_is_audited_once() {
     }
     assert_eq!(offsets(&cluster), [Some(50), Some(100)]);
     assert_eq!(cluster.cores[&cluster.leader().unwrap()].executed_group_reset(&reset), shown);
-    let audit: Vec<_> = cluster.directory().audit().iter().map(|r| [&*r.operation, &r.principal, &r.effect]).collect();
+    let audit: Vec<_> = cluster
+        .audit(v1::AuditChain::Admin)
+        .into_iter()
+        .skip(1)
+        .map(|r| [&*r.operation, &r.principal, &r.effect])
+        .collect();
     assert_eq!(audit, [["group reset", "ops", "offsets by partition: 0: 5 -> 50, 1: none -> 100"]]);
     assert_eq!(execute(&mut cluster, &reset), Err(Reason::PlanStale), "a plan is executed only once");
     let grant = TestMember::join(&mut cluster, 1).grants(&cluster)[0];
@@ -99,7 +104,7 @@ fn an_undo_reverses_the_latest_reset_once() {
     let directive = &cluster.directives()[1][0];
     assert!(directive.undoes == reset_epoch && directive.reset_epoch > reset_epoch);
     assert_eq!(offsets(&cluster), [Some(5), None]);
-    assert_eq!(cluster.directory().audit().back().unwrap().operation, "group undo");
+    assert_eq!(cluster.last_change().operation, "group undo");
     assert_eq!(planned(&mut cluster, undo), Err(Reason::InvalidArgument));
 }
 
@@ -157,7 +162,7 @@ fn a_plan_is_stale_when_its_basis_has_changed() {
     let reset = planned(&mut cluster, forward).unwrap();
     cluster.now += Duration::from_secs(600);
     assert_eq!(execute(&mut cluster, &reset), Err(Reason::PlanStale));
-    assert!(cluster.directory().audit().is_empty());
+    assert_eq!(cluster.last_change().operation, "topic create");
 }
 
 #[test]
@@ -185,7 +190,7 @@ fn a_re_created_group_keeps_the_epoch_of_its_deletion() {
     cluster.execute_admin(7, delete()).unwrap();
     let tombstone = cluster.directives()[0][0].clone();
     assert!(tombstone.deleted && tombstone.offset.is_none() && tombstone.reset_epoch > reset_epoch);
-    assert_eq!(cluster.directory().audit().back().unwrap().effect, "deleted the group's offsets in default/t");
+    assert_eq!(cluster.last_change().effect, "deleted the group's offsets in default/t");
     assert_eq!(execute(&mut cluster, &reset), Err(Reason::PlanStale), "the plan predates the deletion");
     let mut member = TestMember::join(&mut cluster, 1);
     assert_eq!(member.grants(&cluster)[0].reset_epoch, tombstone.reset_epoch.get());
@@ -201,8 +206,8 @@ fn a_restored_topic_keeps_its_groups_and_a_re_created_one_starts_clean() {
     execute(&mut cluster, &reset).unwrap();
     let before = cluster.directives();
     cluster.delete_topic();
-    let (name, principal) = (TOPIC.to_owned(), String::new());
-    let restore = AdminRequest::RestoreTopic { name, id: None, operation: OperationId::NONE, principal };
+    let name = TOPIC.to_owned();
+    let restore = AdminRequest::RestoreTopic { name, id: None, operation: OperationId::NONE };
     cluster.execute_admin(0, restore).unwrap();
     assert_eq!(cluster.directives(), before);
     cluster.delete_topic();

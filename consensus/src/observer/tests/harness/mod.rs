@@ -56,6 +56,11 @@ pub struct TestCluster {
     next_ticket: u64,
 }
 
+/// The caller of all administrative requests.
+pub fn operator() -> crate::observer::event::Caller {
+    crate::observer::event::Caller { principal: "ops".to_owned(), address: "10.0.0.7:4000".to_owned() }
+}
+
 pub fn hello(node: u64, incarnation: u64) -> Hello {
     Hello {
         cluster: CLUSTER,
@@ -175,6 +180,15 @@ impl TestCluster {
         self.cores[&leader].directory()
     }
 
+    /// The retained records of one chain of the audit log.
+    pub fn audit(&self, chain: quorate_proto::v1::AuditChain) -> Vec<&quorate_proto::v1::AuditRecord> {
+        self.directory().audit().chain(chain).after(0).collect()
+    }
+
+    pub fn last_change(&self) -> &quorate_proto::v1::AuditRecord {
+        self.audit(quorate_proto::v1::AuditChain::Admin).pop().expect("audited")
+    }
+
     pub fn all_led(&self) -> bool {
         let d = self.directory();
         !d.partitions().is_empty()
@@ -192,14 +206,14 @@ impl TestCluster {
             retention: Retention::default(),
         };
         let leader = self.leader().unwrap_or(NodeId(101));
-        self.send(leader, ObserverEvent::Admin { ticket, request });
+        self.send(leader, ObserverEvent::Admin { ticket, caller: operator(), request });
         ticket
     }
 
     pub fn send_admin(&mut self, request: &AdminRequest) -> Ticket {
         let ticket = self.ticket();
         let leader = self.leader().expect("there is an observer leader");
-        self.send(leader, ObserverEvent::Admin { ticket, request: request.clone() });
+        self.send(leader, ObserverEvent::Admin { ticket, caller: operator(), request: request.clone() });
         self.deliver_all();
         ticket
     }

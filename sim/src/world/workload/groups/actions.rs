@@ -160,6 +160,6 @@ impl<P: Policy> World<P> {
     pub(super) fn execute_reset(&mut self, request: v1::ResetGroupRequest) {
         let Some(partitions) = self.read_offsets(&request.group.parse().expect("a valid name")) else { return };
         let request = Box::new(v1::ResetGroupRequest { partitions, ..request });
-        self.send_admin_request(&AdminRequest::ResetGroup { request, principal: PRINCIPAL.to_owned() });
+        self.send_admin_request(&AdminRequest::ResetGroup(request));
     }
 }

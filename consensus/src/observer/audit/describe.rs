@@ -1,0 +1,65 @@
+//! Describes an administrative request in the words of its command line.
+
+use quorate_proto::control::RetentionChange;
+use quorate_proto::ids::PartitionNo;
+use quorate_proto::v1::AuditRecord;
+
+use crate::observer::event::AdminRequest;
+
+/// A record with the request's operation, subject and arguments. They contain no password, verifier or plan token.
+pub fn describe(request: &AdminRequest) -> AuditRecord {
+    let label = |topic: &str, partition: &PartitionNo| format!("{topic}/{}", partition.get());
+    let none = String::new;
+    let (operation, subject, arguments) = match request {
+        AdminRequest::Idempotent { request, .. } => return describe(request),
+        AdminRequest::CreateTopic { name, partitions, retention, .. } => {
+            let settings = RetentionChange::from(Some((*retention).into()));
+            let arguments = format!("--partitions {partitions} {}", describe_settings(&settings));
+            ("topic create", name.clone(), arguments.trim_end().to_owned())
+        }
+        AdminRequest::AlterTopic { name, change, .. } => ("topic alter", name.clone(), describe_settings(change)),
+        AdminRequest::DeleteTopic { name, .. } => ("topic delete", name.clone(), none()),
+        AdminRequest::RestoreTopic { name, id, .. } => {
+            ("topic restore", name.clone(), id.map_or_else(none, |id| format!("--id {id}")))
+        }
+        AdminRequest::ResetGroup(reset) => {
+            let topic = reset.topic.parse::<quorate_proto::names::TopicName>();
+            let topic = topic.map_or_else(|_| reset.topic.clone(), |name| name.to_string());
+            match reset.undo {
+                true => ("group undo", reset.group.clone(), format!("--topic {topic}")),
+                false => ("group reset", reset.group.clone(), format!("--topic {topic} --to {}", reset.target)),
+            }
+        }
+        AdminRequest::DeleteGroup(group) => ("group delete", group.clone(), none()),
+        AdminRequest::Handoff { topic, partition, to, pin } => {
+            ("leader handoff", label(topic, partition), format!("--to {to}{}", if *pin { "" } else { " --no-pin" }))
+        }
+        AdminRequest::Unpin { topic, partition } => ("leader unpin", label(topic, partition), none()),
+        AdminRequest::Drain { node, draining: true } => ("node drain", node.clone(), none()),
+        AdminRequest::Drain { node, draining: false } => ("node undrain", node.clone(), none()),
+        AdminRequest::ReplaceReplica { topic, partition, from, to } => {
+            ("replica replace", label(topic, partition), format!("--from {from} --to {to}"))
+        }
+        AdminRequest::CancelTask(task) => ("task cancel", task.get().to_string(), none()),
+        AdminRequest::BreakGlass { topic, partition, node, .. } => {
+            ("partition break-glass", label(topic, partition), format!("--node {node}"))
+        }
+        AdminRequest::Rebuild { .. } => ("observer rebuild", "the directory".to_owned(), "--from-nodes".to_owned()),
+        AdminRequest::Access(change) => (change.operation(), change.subject(), change.arguments()),
+        AdminRequest::Finalize => ("cluster finalize", "the feature level".to_owned(), none()),
+        AdminRequest::AcceptTime { .. } => ("cluster accept-time", "cluster time".to_owned(), none()),
+    };
+    AuditRecord { operation: operation.to_owned(), subject, arguments, ..AuditRecord::default() }
+}
+
+fn describe_settings(&RetentionChange { age, bytes, keys, until_consumed, trace_bytes }: &RetentionChange) -> String {
+    let limit = |limit: Option<String>| limit.unwrap_or_else(|| "forever".to_owned());
+    let settings = [
+        age.map(|age| format!("--retention {}", limit(age.map(|age| format!("{}s", age.as_secs()))))),
+        bytes.map(|bytes| format!("--retention-bytes {}", limit(bytes.map(|bytes| format!("{bytes}B"))))),
+        keys.map(|keys| format!("--keys {keys}")),
+        until_consumed.map(|until| format!("--retain-until-consumed={until}")),
+        trace_bytes.map(|bytes| format!("--trace-history {bytes}B")),
+    ];
+    settings.into_iter().flatten().collect::<Vec<_>>().join(" ")
+}
