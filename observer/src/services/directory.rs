@@ -64,7 +64,11 @@ impl DirectoryService {
         let topics = request.topics.iter().map(|name| full_name(name)).collect::<Result<Vec<_>, _>>()?;
         let (reply, watching) = oneshot::channel();
         let principal = access.watch_policy().map(|_| access.principal().clone());
-        self.core.try_send(Request::Watch(ClientInfo::from_request(&request), RouteFilter { topics }, reply))?;
+        self.core.try_send(Request::Watch(
+            ClientInfo::from_request(&request),
+            RouteFilter { topics, principal },
+            reply,
+        ))?;
         let routes = self.core.await_reply(watching).await??;
         Ok(Box::pin(ReceiverStream::new(routes).map(Ok)))
     }

@@ -216,6 +216,7 @@ pub(super) fn name_of(effect: &NodeEffect) -> String {
             SessionUp::RequestPermit { .. } => "ask".into(),
             SessionUp::FailoverTimings(_) => "phases".into(),
             SessionUp::Directory(_) => "directory".into(),
+            SessionUp::Denial(_) => "denial".into(),
         },
         NodeEffect::Send { .. } => "send".into(),
         NodeEffect::Open(_) => "open".into(),

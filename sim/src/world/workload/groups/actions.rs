@@ -22,7 +22,6 @@ use crate::world::{Event, World, TOPIC};
 const HARMLESS_ABSENCE: Duration = Duration::from_secs(1);
 /// How far a seek or a reset goes back at most, in records.
 const REWIND_MAX: u64 = 60;
-const PRINCIPAL: &str = "operator@sim";
 
 impl<P: Policy> World<P> {
     pub(super) fn on_group_action(&mut self, action: GroupAction) {
@@ -42,10 +41,7 @@ impl<P: Policy> World<P> {
             GroupAction::Seek(host) => self.seek(host),
             GroupAction::Requeue(group) => self.requeue(name(group)),
             GroupAction::Administer(group, GroupOperation::Delete) => {
-                self.send_admin_request(&AdminRequest::DeleteGroup {
-                    group: group.into(),
-                    principal: PRINCIPAL.into(),
-                });
+                self.send_admin_request(&AdminRequest::DeleteGroup(group.into()));
             }
             GroupAction::Administer(group, operation) => {
                 if self.preview_reset(&name(group), operation == GroupOperation::Undo).is_none() {
