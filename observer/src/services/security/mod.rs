@@ -25,7 +25,7 @@ use quorate_proto::v1::{self, PolicyChangeResponse};
 use tonic::{Request as Call, Response, Status};
 
 use super::directory::parse_operation_id;
-use super::CoreHandle;
+use super::{split, CoreHandle};
 use password_quota::PasswordQuota;
 
 /// The largest request has 100 rules of about 550 bytes.
@@ -66,7 +66,7 @@ impl SecurityService {
     async fn change(&self, access: &Access, change: PolicyChange, id: &Bytes) -> Result<PolicyChangeResponse, Refusal> {
         let operation = parse_operation_id(SUBJECT, id)?;
         self.core
-            .admin(AdminRequest::Idempotent { operation, request: Box::new(AdminRequest::Access(change)) })
+            .admin(access, AdminRequest::Idempotent { operation, request: Box::new(AdminRequest::Access(change)) })
             .await?;
         // The shell publishes a policy before it answers the request that changed it.
         Ok(PolicyChangeResponse { directory_version: policy_of(access)?.version().get() })
@@ -105,12 +105,6 @@ impl SecurityService {
         }
         changed
     }
-}
-
-/// Separates a call into its caller and its request.
-fn split<T>(call: Call<T>) -> Result<(Access, T), Status> {
-    let access = call.extensions().get::<Access>().cloned();
-    Ok((access.ok_or_else(|| Status::unauthenticated("the call was not authenticated"))?, call.into_inner()))
 }
 
 fn reply<T>(result: Result<T, Refusal>) -> Reply<T> {
