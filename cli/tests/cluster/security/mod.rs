@@ -1,4 +1,6 @@
 //! Secure clusters: TLS, authentication, ACLs and the audit log.
 
+mod audit;
 mod fixture;
+mod rpcs;
 mod setup;
