@@ -11,7 +11,7 @@ use quorate_proto::v1::{AuditChain, AuditRecord};
 
 use crate::directory::{bounded, Directory};
 
-/// Further denials are dropped. They remain in the log of the process that reported them.
+/// Further denials are dropped.
 const CAPACITY: usize = 256;
 /// The maximum number of denials in one command or gossip message.
 const BATCH: usize = 16;

@@ -6,7 +6,7 @@ use quorate_consensus::directory::Directory;
 use quorate_proto::audit::verify_chain;
 use quorate_proto::ids::NodeId;
 use quorate_proto::time::LogTime;
-use quorate_proto::v1::AuditChain;
+use quorate_proto::v1::{AuditChain, AuditRecord};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -30,6 +30,12 @@ impl AuditChains {
         for name in AuditChain::ALL {
             let violation = |what| Violation::new(NAME, now, format!("{observer}, {} chain: {what}", name.name()));
             let chain = directory.audit().chain(name);
+            // The checker of the directories compares the rest of a chain whose head is known.
+            let is_known =
+                |head: &AuditRecord| self.hashes.get(&(directory.created_at(), name, head.id)) == Some(&head.hash);
+            if chain.last().is_none_or(is_known) {
+                continue;
+            }
             verify_chain(chain.after(0)).map_err(|broken| violation(broken.to_string()))?;
             for record in chain.after(0) {
                 let key = (directory.created_at(), name, record.id);

@@ -41,6 +41,7 @@ impl<P: Policy> World<P> {
         }
         // The observers start a new log, so reset the checkers that track it.
         self.checkers.directory = Default::default();
+        self.checkers.audit = Default::default();
         self.checkers.renewals = Default::default();
         self.checkers.groups.on_directory_lost();
         self.checkers.access.directory_lost();
