@@ -4,8 +4,10 @@
 //! - Records: `produce`, `consume`, `outcome` (which also has `resolve`), `trace`.
 //! - Consumer groups: `group`, `dlq`.
 //! - Administration: `topic`, `partition`, `node`, `leader`, `replica`, `task`, `cluster`, `audit`.
+//! - Access: `access` (`whoami`, `user`, `acl`, `role`), `profile`.
 //! - Diagnosis and testing: `why`, `slo`, `verify`, `chaos`, `bench`.
 
+mod access;
 mod audit;
 mod bench;
 mod cert;
@@ -21,6 +23,7 @@ pub mod observer;
 mod outcome;
 mod partition;
 mod produce;
+mod profile;
 #[cfg(test)]
 mod reference;
 mod replica;
@@ -117,6 +120,21 @@ enum Command {
     /// Manage the cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Show the principal and the rights of your credentials
+    #[command(after_help = access::whoami::HELP)]
+    Whoami,
+    /// Create, list and delete users, and change their passwords
+    #[command(subcommand)]
+    User(access::user::UserCommand),
+    /// Grant, revoke, list and check rights
+    #[command(subcommand)]
+    Acl(access::acl::AclCommand),
+    /// Manage roles, which are named sets of principals
+    #[command(subcommand)]
+    Role(access::role::RoleCommand),
+    /// Save and choose the addresses and credentials of clusters
+    #[command(subcommand)]
+    Profile(profile::ProfileCommand),
     /// Compare the replicas' data on disk, or check a stopped node's data directory
     Verify(verify::VerifyArgs),
     /// Explain why a partition is not served, and what to do
@@ -187,6 +205,11 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
         Command::Trace(args) => block_on(trace::run(args, global, output)),
         Command::Cert(command) => cert::run(&command, output),
         Command::Cluster(command) => block_on(cluster::run(command, global, output)),
+        Command::Whoami => block_on(access::whoami::run(global, output)),
+        Command::User(command) => block_on(access::user::run(command, global, output)),
+        Command::Acl(command) => block_on(access::acl::run(command, global, output)),
+        Command::Role(command) => block_on(access::role::run(command, global, output)),
+        Command::Profile(command) => profile::run(command, global, output),
         Command::Verify(args) => match &args.data_dir {
             Some(dir) => verify::offline(dir, args.wal_dir.as_deref(), output),
             None => block_on(verify::online(args, global, output)),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_chaos::cluster::layout::PortLayout;
-use quorate_client::{Admin, Client, Refusal};
+use quorate_client::{Admin, Client, ClientBuilder, Refusal, SecurityConfig};
 
 use crate::support::error::{print_stderr, CliError};
 use crate::support::options::GlobalArgs;
@@ -11,12 +11,13 @@ use crate::support::options::GlobalArgs;
 /// Warn if the cluster has not answered after this time.
 pub const WARN_AFTER: Duration = Duration::from_millis(1_500);
 
-/// The observers from the flag or the environment, or else those of `quorate dev` on its default ports.
+/// The observers from the flag, the environment or the profile, or else those of `quorate dev` on its default ports.
+/// There are none if the profile is invalid, which [`security`] reports.
 pub fn observers(global: &GlobalArgs) -> Vec<String> {
-    if global.observers.is_empty() {
-        PortLayout::default().observers()
-    } else {
-        global.observers.clone()
+    match global.connection.settings(&global.observers) {
+        Ok(profile) if profile.observers.is_empty() => PortLayout::default().observers(),
+        Ok(profile) => profile.observers,
+        Err(_) => Vec::new(),
     }
 }
 
@@ -25,12 +26,21 @@ pub fn observers_flag_given() -> bool {
     std::env::args_os().any(|arg| arg.to_string_lossy().starts_with("--observers"))
 }
 
+/// The TLS settings and the credentials from the flags, the environment and the profile.
+pub fn security(global: &GlobalArgs) -> Result<SecurityConfig, CliError> {
+    Ok(global.connection.login(&global.observers)?.security.clone())
+}
+
+/// The settings of every client that a command creates.
+pub fn builder(global: &GlobalArgs) -> Result<ClientBuilder, CliError> {
+    Ok(Client::builder().security(security(global)?).observers(observers(global)).client_id("quorate-cli"))
+}
+
 /// Connects, within `--timeout` if that is shorter than 10 s.
 pub async fn client(global: &GlobalArgs) -> Result<Client, CliError> {
     const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
     let limit = global.timeout.unwrap_or(CONNECT_TIMEOUT).min(CONNECT_TIMEOUT);
-    let client = Client::builder().observers(observers(global)).client_id("quorate-cli").connect_timeout(limit);
-    let mut connecting = std::pin::pin!(client.build());
+    let mut connecting = std::pin::pin!(builder(global)?.connect_timeout(limit).build());
     if let Ok(connected) = tokio::time::timeout(WARN_AFTER, &mut connecting).await {
         return Ok(connected?);
     }

@@ -3,7 +3,7 @@
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
-use quorate_client::{ConnectError, Reason, Refusal, SendError};
+use quorate_client::{ConnectError, ConnectErrorKind, ProfileError, Reason, Refusal, SendError};
 use serde_json::json;
 
 use crate::support::output::{record_write_result, wrap_line, Output};
@@ -140,8 +140,25 @@ impl From<Refusal> for CliError {
 
 impl From<ConnectError> for CliError {
     fn from(error: ConnectError) -> Self {
-        let help = "is the cluster running? start one with `quorate dev`, or name its observers with --observers";
-        Self { reason: Reason::Unreachable.as_str_name(), retryable: true, ..Self::error(format!("{error}\n{help}")) }
+        let (help, retryable) = match error.kind {
+            ConnectErrorKind::Refused(refusal) => {
+                let help = "choose credentials with --profile, --cert-file, --user or --token-file";
+                return Self::from(refusal).with_hint(help);
+            }
+            ConnectErrorKind::Tls => {
+                ("a secure cluster needs --profile or --ca-file; `quorate profile show` prints the settings", false)
+            }
+            ConnectErrorKind::Unreachable => {
+                ("is the cluster running? start one with `quorate dev`, or name its observers with --observers", true)
+            }
+        };
+        Self { reason: Reason::Unreachable.as_str_name(), retryable, ..Self::error(format!("{error}\n{help}")) }
+    }
+}
+
+impl From<ProfileError> for CliError {
+    fn from(error: ProfileError) -> Self {
+        Self::usage(error.to_string())
     }
 }
 

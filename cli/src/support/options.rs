@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 
+use super::connection::ConnectionArgs;
 use super::time::parse_duration;
 
 #[derive(Clone, Debug, Args)]
@@ -18,12 +19,14 @@ pub struct GlobalArgs {
     /// Time limit for the whole command (500ms, 10s, 2m)
     #[arg(long, global = true, value_parser = parse_duration)]
     pub timeout: Option<Duration>,
-    /// Comma-separated host:port of the observers [default: those of `quorate dev`]
+    /// Comma-separated host:port of the observers [default: the profile's, or those of `quorate dev`]
     #[arg(long, global = true, env = "QUORATE_OBSERVERS", hide_env_values = true, value_delimiter = ',')]
     pub observers: Vec<String>,
     /// Write the client's log to standard error, filtered by `info` or `quorate_client=debug`, for example
     #[arg(long, global = true, value_name = "FILTER")]
     pub client_log: Option<String>,
+    #[command(flatten)]
+    pub connection: ConnectionArgs,
     #[arg(skip = Instant::now())]
     started: Instant,
 }

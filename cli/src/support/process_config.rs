@@ -8,7 +8,18 @@ use quorate_host::config::{ConfigError, Layers};
 use crate::support::error::CliError;
 
 /// Environment variables that have the configuration prefix, but are meant for the client commands.
-const OTHER_VARIABLES: &[&str] = &["QUORATE_OBSERVERS"];
+const OTHER_VARIABLES: &[&str] = &[
+    "QUORATE_OBSERVERS",
+    "QUORATE_PROFILE",
+    "QUORATE_CA_FILE",
+    "QUORATE_CERT_FILE",
+    "QUORATE_KEY_FILE",
+    "QUORATE_USER",
+    "QUORATE_PASSWORD",
+    "QUORATE_PASSWORD_FILE",
+    "QUORATE_TOKEN",
+    "QUORATE_TOKEN_FILE",
+];
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -114,7 +114,7 @@ pub fn quorate(cluster: &Cluster, args: &[&str]) -> CommandOutput {
 /// Runs `quorate …` against no cluster.
 pub fn quorate_offline(args: &[&str]) -> CommandOutput {
     let mut command = Command::new(binary());
-    command.args(args).env_remove("QUORATE_OBSERVERS").stdin(Stdio::null());
+    command.args(args).env_remove("QUORATE_OBSERVERS").env("XDG_CONFIG_HOME", "/nonexistent").stdin(Stdio::null());
     command.output().expect("the binary runs").into()
 }
 
