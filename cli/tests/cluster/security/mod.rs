@@ -1,6 +1,7 @@
 //! Secure clusters: TLS, authentication, ACLs and the audit log.
 
 mod audit;
+mod clients;
 mod fixture;
 mod rpcs;
 mod setup;
