@@ -11,7 +11,7 @@ use quorate_client::{Offset, StartAt};
 use super::harness::{Harness, ProgressFn, Target};
 use super::report::{CatchUpFigures, Report};
 use crate::audit::end_offsets;
-use crate::cluster::connect;
+use crate::cluster::ClusterAccess;
 use crate::workload::{LoadSpec, LoadTracker, OpenLoop};
 use crate::Error;
 
@@ -97,19 +97,17 @@ async fn measure(
 
 /// A reader has its own runtime and client, so that it does not delay the publisher's acknowledgements.
 async fn read_on_own_thread(bench: &Harness, range: Range<Offset>) -> Result<u64, Error> {
-    let (observers, topic) = (bench.observers.clone(), bench.topic.clone());
+    let (access, topic) = (bench.access.clone(), bench.topic.clone());
     let reader = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime
-            .map_err(|e| Error::new(format!("cannot start a reader: {e}")))?
-            .block_on(read(&observers, &topic, range))
+        runtime.map_err(|e| Error::new(format!("cannot start a reader: {e}")))?.block_on(read(&access, &topic, range))
     });
     reader.await.map_err(|e| Error::new(format!("a reader panicked: {e}")))?
 }
 
 /// Returns the payload bytes read.
-async fn read(observers: &[String], topic: &str, range: Range<Offset>) -> Result<u64, Error> {
-    let client = connect(observers).await?;
+async fn read(access: &ClusterAccess, topic: &str, range: Range<Offset>) -> Result<u64, Error> {
+    let client = access.connect().await?;
     let mut consumer = client.consumer(topic).start_at(StartAt::Offset(range.start)).build().await?;
     let mut bytes = 0;
     for expected in range.start.0..range.end.0 {

@@ -13,7 +13,6 @@ use tokio::task::JoinSet;
 use super::harness::{Harness, ProgressFn, Target};
 use super::report::{ConsumeFigures, EndToEnd, Report};
 use crate::audit::{end_offsets, Ledger, PartitionOffsets};
-use crate::cluster::connect;
 use crate::measure::Latency;
 use crate::workload::payload::PayloadHeader;
 use crate::workload::{closed_loop, LoadSpec, LoadStats, OpenLoop};
@@ -136,7 +135,7 @@ impl Run<'_> {
 
     /// Creates a group with one member.
     async fn join(&mut self, start: StartAt) -> Result<GroupConsumer, Error> {
-        let (client, group) = (connect(&self.bench.observers).await?, group_name(self.bench, self.groups));
+        let (client, group) = (self.bench.access.connect().await?, group_name(self.bench, self.groups));
         self.groups += 1;
         Ok(client.consumer(self.bench.topic.as_str()).group(group).start_at(start).build().await?)
     }

@@ -7,7 +7,7 @@ use quorate_client::{Client, Reason, Retention};
 use super::report::Report;
 use crate::audit::{read_back, PartitionOffsets};
 use crate::cluster::process::ProcessId;
-use crate::cluster::{connect, Cluster, ClusterView, LaunchOptions};
+use crate::cluster::{Cluster, ClusterAccess, ClusterView, LaunchOptions};
 use crate::measure::ms;
 use crate::measure::probe::{machine_limits, MachineLimits};
 use crate::measure::usage::UsageMeter;
@@ -17,8 +17,8 @@ use crate::Error;
 /// The cluster to measure.
 #[derive(Clone, Debug)]
 pub enum Target {
-    /// A running cluster, given by the addresses of its observers.
-    Running(Vec<String>),
+    /// A running cluster.
+    Running(Box<ClusterAccess>),
     /// A private cluster in a temporary directory, which is deleted afterwards.
     Private(LaunchOptions),
 }
@@ -30,7 +30,7 @@ pub type ProgressFn<'a> = &'a (dyn Fn(&str) + Sync);
 pub(super) struct Harness {
     pub(super) client: Client,
     pub(super) view: ClusterView,
-    pub(super) observers: Vec<String>,
+    pub(super) access: ClusterAccess,
     pub(super) topic: String,
     pub(super) run_id: u64,
     machine: MachineLimits,
@@ -41,18 +41,18 @@ pub(super) struct Harness {
 impl Harness {
     /// Starts or connects to the cluster, probes the machine, creates a topic and waits until it is healthy.
     pub(super) async fn prepare(target: Target, partitions: u32, progress: ProgressFn<'_>) -> Result<Self, Error> {
-        let (observers, cluster) = match target {
-            Target::Running(observers) => (observers, None),
+        let (access, cluster) = match target {
+            Target::Running(access) => (*access, None),
             Target::Private(launch) => {
                 progress("starting a private cluster");
                 let started = tokio::task::spawn_blocking(move || Cluster::start_with(launch, "2s")).await;
                 let cluster = started.map_err(|e| Error::new(format!("cannot start the cluster: {e}")))??;
-                (cluster.observers(), Some(cluster))
+                (cluster.access()?, Some(cluster))
             }
         };
         progress("measuring the machine's limits");
         let machine = machine_limits(cluster.as_ref().map_or(Path::new("."), |cluster| &cluster.files().root)).await?;
-        let client = connect(&observers).await?;
+        let client = access.connect().await?;
         let run_id: u64 = rand::random();
         let topic = format!("bench-{run_id:016x}");
         create_topic(&client, &topic, partitions).await?;
@@ -60,7 +60,7 @@ impl Harness {
         for partition in 0..partitions {
             view.wait_healthy(&topic, partition).await?;
         }
-        Ok(Self { client, view, observers, topic, run_id, machine, _cluster: cluster })
+        Ok(Self { client, view, access, topic, run_id, machine, _cluster: cluster })
     }
 
     /// Starts to measure the resource usage of this process and of the cluster's processes on this host.
@@ -78,7 +78,7 @@ impl Harness {
         report: &mut Report,
     ) -> Result<(), Error> {
         let LoadStats { mut ledger, latency, timeline, failures, .. } = load;
-        let reader = connect(&self.observers).await?;
+        let reader = self.access.connect().await?;
         let reached_end = read_back(&reader, &self.topic, from, &mut ledger).await?;
         let (audit, findings) = ledger.close(reached_end);
         report.audit.add(&audit);

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use quorate_client::Client;
+use quorate_client::{Client, Profile};
 use rustix::process::Signal;
 
 use super::{POLL, WAIT_TIMEOUT};
@@ -16,6 +16,7 @@ use crate::cluster::network::Networks;
 use crate::cluster::parent_pipe::ParentPipe;
 use crate::cluster::process::{descendants, ProcessId};
 use crate::cluster::volume::Volume;
+use crate::cluster::ClusterAccess;
 use crate::Error;
 
 /// Allows for a heavily loaded machine. A normal cold start takes about 2 s.
@@ -342,8 +343,17 @@ impl Cluster {
     /// # Errors
     /// No observer answers.
     pub async fn client(&self) -> Result<Client, Error> {
-        let builder = Client::builder().observers(self.observers()).client_id("chaos");
-        builder.security(self.files.admin_security()?).build().await.map_err(|e| Error::new(e.to_string()))
+        self.access()?.connect().await
+    }
+
+    /// The observers, and the admin's credentials if the cluster is secure.
+    ///
+    /// # Errors
+    /// The admin's profile cannot be read.
+    pub fn access(&self) -> Result<ClusterAccess, Error> {
+        let profile = self.secure.then(|| Profile::read(&self.files.admin_profile())).transpose();
+        let profile = profile.map_err(|error| Error::new(error.to_string()))?.unwrap_or_default();
+        ClusterAccess::load(Profile { observers: self.observers(), ..profile })
     }
 
     /// The process ID of `quorate dev`.

@@ -1,11 +1,13 @@
 //! A cluster of real processes on this host, and the faults that can be injected into it.
 //!
 //! - [`Cluster`]: starts `quorate dev`, kills its processes and starts them again.
+//! - [`ClusterAccess`]: connects to any cluster.
 //! - [`ClusterView`]: asks the observers of any cluster about its nodes and partitions.
 //! - [`layout`]: the ports and files of a `quorate dev` cluster.
 //! - [`process`]: signals and `/proc`. [`parent_pipe`]: makes processes exit when their parent does.
 //! - [`fault`]: every fault. It uses [`network`] for namespaces and [`volume`] for file systems.
 
+mod access;
 pub mod fault;
 mod handle;
 mod ioctl;
@@ -18,9 +20,10 @@ pub mod volume;
 
 use std::time::Duration;
 
+pub use access::ClusterAccess;
 pub use handle::{Cluster, LaunchOptions, RestartGuard, DEV_WAL_SIZE};
 pub(crate) use view::supervisor_of;
-pub use view::{connect, ClusterView};
+pub use view::ClusterView;
 
 /// Longest wait for a state that the cluster must reach by itself.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -9,19 +9,6 @@ use super::{POLL, WAIT_TIMEOUT};
 use crate::cluster::process::ProcessId;
 use crate::Error;
 
-/// A client of the cluster with these observers.
-///
-/// # Errors
-/// No observer answers.
-pub async fn connect(observers: &[String]) -> Result<Client, Error> {
-    Client::builder()
-        .observers(observers.iter().cloned())
-        .client_id("chaos")
-        .build()
-        .await
-        .map_err(|e| Error::new(e.to_string()))
-}
-
 /// The observers' view of a running cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterView {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate_client::{Admin, Client, Reason};
+use quorate_client::{Admin, Client, Profile, Reason};
 use quorate_proto::v1::GroupState;
 
 use super::audit::{audit, GroupAudit};
@@ -17,6 +17,7 @@ use super::event::{now, Event, EventKind, MemberNo};
 use super::member::{Behaviour, MemberSpec};
 use crate::audit::Ledger;
 use crate::cluster::process::ProcessId;
+use crate::cluster::ClusterAccess;
 use crate::Error;
 
 /// Longest wait for the group to become stable, or to catch up.
@@ -32,7 +33,7 @@ const POLL: Duration = Duration::from_millis(100);
 pub struct GroupLoad {
     binary: PathBuf,
     admin: Admin,
-    observers: Vec<String>,
+    profile: Profile,
     topic: String,
     group: String,
     /// Every member that was ever started.
@@ -50,11 +51,11 @@ struct Process {
 impl GroupLoad {
     /// A group without members. `binary` is the `quorate` binary.
     #[must_use]
-    pub fn new(binary: &Path, client: &Client, observers: &[String], topic: &str, group: &str) -> Self {
+    pub fn new(binary: &Path, client: &Client, access: &ClusterAccess, topic: &str, group: &str) -> Self {
         Self {
             binary: binary.to_owned(),
             admin: client.admin(),
-            observers: observers.to_vec(),
+            profile: access.profile.clone(),
             topic: topic.to_owned(),
             group: group.to_owned(),
             members: Mutex::default(),
@@ -70,8 +71,8 @@ impl GroupLoad {
         let failed = |error: std::io::Error| Error::file("start", &self.binary, &error);
         let mut members = lock(&self.members);
         let member = MemberNo(members.keys().last().map_or(1, |last| last.0 + 1));
-        let (observers, topic, group) = (self.observers.clone(), self.topic.clone(), self.group.clone());
-        let spec = serde_json::to_string(&MemberSpec { member, observers, topic, group, behaviour });
+        let (profile, topic, group) = (self.profile.clone(), self.topic.clone(), self.group.clone());
+        let spec = serde_json::to_string(&MemberSpec { member, profile, topic, group, behaviour });
         let (output, writer) = std::io::pipe().map_err(failed)?;
         let mut command = Command::new(&self.binary);
         command.args(["chaos", "member", &spec.expect("the settings have string keys only")]);

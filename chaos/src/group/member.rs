@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use super::event::{now, Event, EventKind, Handout, MemberNo};
-use crate::cluster::connect;
 use crate::cluster::process::ProcessId;
+use crate::cluster::ClusterAccess;
 use crate::workload::payload::PayloadHeader;
 use crate::Error;
 
@@ -37,7 +37,7 @@ impl Default for Behaviour {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct MemberSpec {
     pub(super) member: MemberNo,
-    pub(super) observers: Vec<String>,
+    pub(super) profile: quorate_client::Profile,
     pub(super) topic: String,
     pub(super) group: String,
     pub(super) behaviour: Behaviour,
@@ -48,10 +48,10 @@ pub(super) struct MemberSpec {
 /// # Errors
 /// The member cannot join the group, or its consumer failed.
 pub async fn run_member(spec: &str) -> Result<(), Error> {
-    let MemberSpec { member, observers, topic, group, behaviour } =
+    let MemberSpec { member, profile, topic, group, behaviour } =
         serde_json::from_str(spec).map_err(|error| Error::new(format!("invalid member settings: {error}")))?;
     let mut leave = end_of_input();
-    let client = connect(&observers).await?;
+    let client = ClusterAccess::load(profile)?.connect().await?;
     let builder = client.consumer(topic).group(group).member_name(member.to_string());
     let mut consumer = builder.start_at(StartAt::Latest).max_deliveries(behaviour.max_deliveries).build().await?;
     let mut events = consumer.events();

@@ -108,7 +108,7 @@ pub async fn verify(
     let (from, to) = range(client, partition).await;
     let every = (to.saturating_sub(from) / INITIAL_RANGES).max(1);
     let request = VerifyRequest { digest_interval: every, bytes_per_second, ..request(partition, from, to) };
-    let results = scan_all(partition, &nodes, &request, progress).await;
+    let results = scan_all(client, partition, &nodes, &request, progress).await;
     let mut differences = compare(from, &digests(&results));
     for difference in differences.iter_mut().filter(|difference| difference.to - difference.from > 1).take(MAX_REFINED)
     {
@@ -118,7 +118,7 @@ pub async fn verify(
             digest_interval: 1,
             ..request.clone()
         };
-        let results = scan_all(partition, &nodes, &refined, progress).await;
+        let results = scan_all(client, partition, &nodes, &refined, progress).await;
         let first =
             compare(difference.from, &digests(&results)).into_iter().find(|seen| seen.nodes == difference.nodes);
         *difference = first.unwrap_or_else(|| difference.clone());
@@ -141,7 +141,8 @@ pub async fn compare_newest(client: &Client, partition: &PartitionDescription, e
         return Ok(0);
     }
     let nodes = client.admin().list_nodes().await?.nodes;
-    let results = scan_all(partition, &nodes, &request(partition, end - 1, end), &ScanProgress::default()).await;
+    let results =
+        scan_all(client, partition, &nodes, &request(partition, end - 1, end), &ScanProgress::default()).await;
     agreement(&results, end)
 }
 
@@ -188,6 +189,7 @@ async fn range(client: &Client, partition: &PartitionDescription) -> (u64, u64) 
 }
 
 async fn scan_all(
+    client: &Client,
     partition: &PartitionDescription,
     nodes: &[v1::NodeDescription],
     request: &VerifyRequest,
@@ -197,7 +199,7 @@ async fn scan_all(
         let address =
             nodes.iter().find(|node| node.role == "server" && node.id == replica.node).map(|node| node.address.clone());
         let scan = match address {
-            Some(address) => scan::scan_replica(&address, request.clone(), progress).await,
+            Some(address) => scan::scan_replica(client.security(), &address, request.clone(), progress).await,
             None => Err("the observers do not know its node's address".to_owned()),
         };
         ReplicaResult { node: replica.node_name.clone(), replica: replica.replica, scan }

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_client::SecurityConfig;
 use quorate_proto::v1::replica_client::ReplicaClient;
 use quorate_proto::v1::{ReplicaFault, ReplicaIdentity, VerifyRequest};
 use tonic::transport::Endpoint;
@@ -32,21 +33,24 @@ pub struct ReplicaScan {
 
 /// Scans the replica on the data node at `address`. An error is a message for the user.
 pub(super) async fn scan_replica(
+    security: &SecurityConfig,
     address: &str,
     request: VerifyRequest,
     progress: &ScanProgress,
 ) -> Result<ReplicaScan, String> {
     let describe = |status: Status| {
-        if status.message().is_empty() {
+        if status.code() == tonic::Code::Unavailable && quorate_proto::status::refusal(&status).is_none() {
+            format!("{address} cannot be reached: {}", status.message())
+        } else if status.message().is_empty() {
             status.code().to_string()
         } else {
             status.message().to_owned()
         }
     };
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| error.to_string())?;
-    let endpoint =
-        endpoint.connect_timeout(CONNECT_TIMEOUT).http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE);
-    let channel = endpoint.connect().await.map_err(|error| format!("{address} cannot be reached: {error}"))?;
+    let with_timeouts = |endpoint: Endpoint| {
+        endpoint.connect_timeout(CONNECT_TIMEOUT).http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE)
+    };
+    let channel = security.channel_with(address, with_timeouts).map_err(|refusal| refusal.to_string())?;
     let mut answers = ReplicaClient::new(channel).verify(request).await.map_err(describe)?.into_inner();
     let mut scan = ReplicaScan::default();
     let mut total = 0;

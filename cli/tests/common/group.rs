@@ -26,7 +26,7 @@ impl GroupTest {
     pub async fn start(cluster: &Cluster, partitions: u32, members: &[Behaviour]) -> Self {
         let client = cluster.client().await.expect("an observer answers");
         client.admin().create_topic(TOPIC, partitions).await.expect("a new topic");
-        let group = GroupLoad::new(super::binary(), &client, &cluster.observers(), TOPIC, GROUP);
+        let group = GroupLoad::new(super::binary(), &client, &cluster.access().expect("readable"), TOPIC, GROUP);
         for behaviour in members {
             group.join(*behaviour).expect("the binary runs");
         }

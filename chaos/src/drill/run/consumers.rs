@@ -49,12 +49,12 @@ impl Consumers {
     pub(super) async fn start(
         runner: &Runner<'_>,
         client: &Client,
-        observers: &[String],
+        access: &crate::cluster::ClusterAccess,
         topic: &str,
         count: u32,
     ) -> Result<Self, Error> {
         (runner.progress)(&format!("starting {count} consumers in group {GROUP}"));
-        let group = GroupLoad::new(runner.binary, client, observers, topic, GROUP);
+        let group = GroupLoad::new(runner.binary, client, access, topic, GROUP);
         group.delete().await?;
         let started = async {
             (0..count).try_for_each(|_| group.join(Behaviour::default()).map(drop))?;

@@ -42,7 +42,7 @@ use super::report::{Check, Report, Skip, SkipCause};
 use crate::audit::end_offsets;
 use crate::cluster::layout::{FileLayout, NODES};
 use crate::cluster::volume::Volume;
-use crate::cluster::{connect, network, Cluster};
+use crate::cluster::{network, Cluster, ClusterAccess};
 use crate::measure::ms;
 use crate::workload::{LoadSpec, OpenLoop, DEFAULT_KEYS};
 use crate::Error;
@@ -56,8 +56,8 @@ const PRIVATE_START_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Runner<'a> {
     /// `chaos.toml`.
     pub config: &'a Config,
-    /// The installed cluster's observers.
-    pub observers: &'a [String],
+    /// The installed cluster.
+    pub installed: &'a ClusterAccess,
     /// The library directory, which holds the undo journal. It must exist, except for a dry run.
     pub library: &'a Path,
     /// The `quorate` binary, for private clusters and for consumers.
@@ -71,7 +71,7 @@ pub struct Runner<'a> {
 /// The cluster and the canary topic, prepared for one drill.
 struct Stage<'a> {
     client: &'a Client,
-    observers: &'a [String],
+    access: &'a ClusterAccess,
     topic: &'a str,
     partitions: u32,
     consumers: Option<&'a Consumers>,
@@ -175,7 +175,7 @@ impl Runner<'_> {
         if !undone.is_empty() {
             (self.progress)(&format!("undid the fault of an earlier drill: {}", undone.join(", ")));
             // Give the victim time to rejoin, so that the health guard does not refuse this run.
-            if let Ok(client) = connect(self.observers).await {
+            if let Ok(client) = self.installed.connect().await {
                 let _ = self.wait_for_health(&client).await;
             }
         }
@@ -207,7 +207,7 @@ impl Runner<'_> {
     }
 
     async fn check_installed(&self, plan: &mut Plan, seed: u64) -> Result<Vec<String>, NotStarted> {
-        let client = connect(self.observers).await.map_err(unhealthy)?;
+        let client = self.installed.connect().await.map_err(unhealthy)?;
         let mut topology = guards::wait_until_healthy(&client).await.map_err(unhealthy)?;
         if plan.name == WEEKLY {
             guards::spare_unrestartable_observers(plan, &topology, self.config);
@@ -230,20 +230,20 @@ impl Runner<'_> {
         if report.plan.cluster == ClusterKind::Private {
             self.check_private(&report.plan, report.seed)?;
             let mut cluster = self.start_private(&report.plan).map_err(unsupported)?;
-            let observers = cluster.observers();
-            let client = connect(&observers).await.map_err(unhealthy)?;
+            let access = cluster.access().map_err(unhealthy)?;
+            let client = access.connect().await.map_err(unhealthy)?;
             self.wait_for_health(&client).await.map_err(unhealthy)?;
             let injector = Injector::new(self.config, &mut journal, Some(&mut cluster));
-            return self.drill(&client, &observers, injector, None, report).await.map_err(unhealthy);
+            return self.drill(&client, &access, injector, None, report).await.map_err(unhealthy);
         }
         self.check_installed(&mut report.plan, report.seed).await?;
-        let client = connect(self.observers).await.map_err(unhealthy)?;
+        let client = self.installed.connect().await.map_err(unhealthy)?;
         let lock = match ClusterLock::acquire(&client).await.map_err(unhealthy)? {
             Attempt::Acquired(lock) => lock,
             Attempt::HeldBy(holder) => return Err(busy(&holder)),
         };
         let injector = Injector::new(self.config, &mut journal, None);
-        let result = self.drill(&client, self.observers, injector, Some(&lock), report).await;
+        let result = self.drill(&client, self.installed, injector, Some(&lock), report).await;
         lock.release().await;
         result.map_err(unhealthy)
     }
@@ -269,7 +269,7 @@ impl Runner<'_> {
     async fn drill(
         &self,
         client: &Client,
-        observers: &[String],
+        access: &ClusterAccess,
         injector: Injector<'_>,
         lock: Option<&ClusterLock>,
         report: &mut Report,
@@ -280,9 +280,9 @@ impl Runner<'_> {
         let topic = canary::prepare(self, client, partitions).await?;
         let consumers = match report.plan.load.consumers {
             0 => None,
-            count => Some(Consumers::start(self, client, observers, &topic, count).await?),
+            count => Some(Consumers::start(self, client, access, &topic, count).await?),
         };
-        let stage = Stage { client, observers, topic: &topic, partitions, consumers: consumers.as_ref(), lock };
+        let stage = Stage { client, access, topic: &topic, partitions, consumers: consumers.as_ref(), lock };
         let result = self.load_and_check(stage, injector, report).await;
         if let Some(consumers) = consumers {
             report.checks.push(consumers.delete().await);
@@ -297,7 +297,7 @@ impl Runner<'_> {
         mut injector: Injector<'_>,
         report: &mut Report,
     ) -> Result<(), Error> {
-        let Stage { client, observers, topic, partitions, consumers, lock } = stage;
+        let Stage { client, access, topic, partitions, consumers, lock } = stage;
         let (plan, seed) = (report.plan.clone(), report.seed);
         let baseline = guards::wait_until_healthy(client).await?;
         let (from, known_failover) = (end_offsets(client, topic).await?, checks::newest_failover(client).await?);
@@ -353,7 +353,7 @@ impl Runner<'_> {
         let mut ledger = stats.ledger;
         let read = async {
             self.check_interrupt()?;
-            checks::read_canary(&connect(observers).await?, topic, &from, &mut ledger).await
+            checks::read_canary(&access.connect().await?, topic, &from, &mut ledger).await
         };
         let read = read.await.inspect_err(|error| report.findings.push(format!("read-back: {error}")));
         let (audit, findings) = ledger.close(read.unwrap_or(false));

@@ -20,6 +20,9 @@ pub struct BenchArgs {
     /// Write-ahead log size of the private cluster; `production` takes 3 GB of disk per node [default: dev]
     #[arg(long, global = true, value_parser = ["dev", "production"])]
     pub wal_size: Option<String>,
+    /// Use TLS and ACLs in the private cluster
+    #[arg(long, global = true)]
+    pub secure: bool,
     #[command(subcommand)]
     pub command: BenchCommand,
 }

@@ -10,13 +10,13 @@ use quorate_chaos::bench::{
     catch_up, consume, failover, publish, steady, CatchUpSettings, ConsumeFigures, ConsumeSettings, EndToEnd,
     FailoverSettings, ProgressFn, PublishSettings, Report, SteadySettings, Target,
 };
-use quorate_chaos::cluster::{LaunchOptions, DEV_WAL_SIZE};
-use quorate_client::{Client, RetentionChange};
+use quorate_chaos::cluster::{ClusterAccess, LaunchOptions, DEV_WAL_SIZE};
+use quorate_client::RetentionChange;
 use quorate_host::space::raise_open_file_limit;
 use quorate_proto::limits::KEYS_MIN_FLOOR;
 
 use self::args::{BenchArgs, BenchCommand};
-use crate::support::connect::{observers, observers_flag_given};
+use crate::support::connect::{access, builder};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{plural, Output};
@@ -25,22 +25,26 @@ use crate::support::signals::Signals;
 pub async fn run(args: BenchArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     // The processes of a private cluster inherit the limit.
     raise_open_file_limit();
-    let BenchArgs { private, wal_size, command } = args;
+    let BenchArgs { private, wal_size, secure, command } = args;
     // clap's `requires` would need both flags on the same side of the subcommand.
     if wal_size.is_some() && !private {
         return Err(CliError::usage("--wal-size applies only to a private cluster: add --private"));
     }
+    if secure && !private {
+        return Err(CliError::usage("--secure applies only to a private cluster: add --private"));
+    }
     let wal_size = wal_size.as_deref().unwrap_or(DEV_WAL_SIZE);
     if matches!(command, BenchCommand::Failover { .. })
         && !private
-        && !global.observers.is_empty()
-        && !observers_flag_given()
+        && is_configured(global)?
+        && !global.connection.is_explicit()
     {
         return Err(CliError::usage(
-            "this would disrupt the cluster in QUORATE_OBSERVERS: add --private, or confirm it with --observers",
+            "this would disrupt the cluster in QUORATE_OBSERVERS or the profile: add --private, or confirm it with \
+             --observers or --profile",
         ));
     }
-    let target = target(private, wal_size, global, output).await?;
+    let target = target(private, wal_size, secure, global, output).await?;
     let bar = if output.is_interactive() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
     bar.enable_steady_tick(Duration::from_millis(200));
     let progress = |text: &str| if bar.is_hidden() { output.note(text) } else { bar.set_message(text.to_owned()) };
@@ -56,6 +60,7 @@ pub async fn run(args: BenchArgs, global: &GlobalArgs, output: &Output) -> Resul
         Target::Private(_) => {
             report.set("cluster", "private");
             report.set("wal_size", wal_size);
+            report.set("secure", secure);
         }
     }
     print_report(&report, output);
@@ -66,25 +71,37 @@ pub async fn run(args: BenchArgs, global: &GlobalArgs, output: &Output) -> Resul
         // The topic stays for investigation.
         return Ok(Exit::VerificationFailed.into());
     }
-    if let Target::Running(observers) = target {
-        delete_topic(observers, &report, output).await;
+    if let Target::Running(access) = target {
+        delete_topic(&access, &report, output).await;
     }
     Ok(Exit::Ok.into())
 }
 
+/// Whether a flag, the environment or a profile names a cluster.
+fn is_configured(global: &GlobalArgs) -> Result<bool, CliError> {
+    Ok(!global.connection.settings(&global.observers)?.observers.is_empty())
+}
+
 /// Unless `private` is set, prefers the configured cluster, and then a running `quorate dev`.
-async fn target(private: bool, wal_size: &str, global: &GlobalArgs, output: &Output) -> Result<Target, CliError> {
-    if !private && !global.observers.is_empty() {
-        return Ok(Target::Running(global.observers.clone()));
-    }
-    let local = observers(global);
-    let probe = Client::builder().observers(local.clone()).connect_timeout(Duration::from_millis(500));
-    if !private && probe.build().await.is_ok() {
-        output.note(&format!("using the running cluster at {}", local.join(",")));
-        return Ok(Target::Running(local));
+async fn target(
+    private: bool,
+    wal_size: &str,
+    secure: bool,
+    global: &GlobalArgs,
+    output: &Output,
+) -> Result<Target, CliError> {
+    if !private {
+        let running = access(global)?;
+        if is_configured(global)? {
+            return Ok(Target::Running(Box::new(running)));
+        }
+        if builder(global)?.connect_timeout(Duration::from_millis(500)).build().await.is_ok() {
+            output.note(&format!("using the running cluster at {}", running.profile.observers.join(",")));
+            return Ok(Target::Running(Box::new(running)));
+        }
     }
     let binary = std::env::current_exe().map_err(|e| CliError::error(format!("cannot locate this binary: {e}")))?;
-    Ok(Target::Private(LaunchOptions { binary, wal_size: wal_size.to_owned(), secure: false }))
+    Ok(Target::Private(LaunchOptions { binary, wal_size: wal_size.to_owned(), secure }))
 }
 
 async fn measure(
@@ -130,10 +147,10 @@ async fn measure(
 }
 
 /// Deletes the benchmark's topic from a cluster that keeps running.
-async fn delete_topic(observers: Vec<String>, report: &Report, output: &Output) {
+async fn delete_topic(access: &ClusterAccess, report: &Report, output: &Output) {
     let Some(topic) = report.settings.get("topic").and_then(|topic| topic.as_str()) else { return };
     let delete = async {
-        let admin = Client::builder().observers(observers).build().await.map_err(|e| e.to_string())?.admin();
+        let admin = access.connect().await.map_err(|e| e.to_string())?.admin();
         // A deleted topic keeps its reserved key capacity, so shrink that first. This is only an optimisation.
         let _ = admin
             .alter_topic(topic, RetentionChange { keys: Some(KEYS_MIN_FLOOR), ..RetentionChange::default() })

@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::args::RunOptions;
 use super::{invalid, reports};
-use crate::support::connect::{observers, observers_flag_given};
+use crate::support::connect::access;
 use crate::support::error::{print_stderr, CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{wrap_line, Output};
@@ -28,7 +28,7 @@ pub struct Session<'a> {
     config: &'a Config,
     library: &'a Library,
     output: &'a Output,
-    observers: Vec<String>,
+    installed: quorate_chaos::cluster::ClusterAccess,
     binary: PathBuf,
     interrupt: Arc<AtomicBool>,
     /// Runs the task that listens for signals.
@@ -53,10 +53,12 @@ impl<'a> Session<'a> {
             for_task.note("interrupted: undoing any active fault");
         });
         // The file's observers belong with its commands, so they take precedence over the environment.
-        let from_file = !config.observers.is_empty() && !observers_flag_given();
-        let observers = if from_file { config.observers.clone() } else { observers(global) };
+        let mut installed = access(global)?;
+        if !config.observers.is_empty() && !global.connection.is_explicit() {
+            installed.profile.observers.clone_from(&config.observers);
+        }
         let binary = std::env::current_exe().map_err(failed)?;
-        Ok(Self { config, library, output, observers, binary, interrupt, _signals: signals })
+        Ok(Self { config, library, output, installed, binary, interrupt, _signals: signals })
     }
 
     pub fn weekly(&self, now: bool, private: bool, options: &RunOptions) -> Result<ExitCode, CliError> {
@@ -118,7 +120,7 @@ impl<'a> Session<'a> {
         let output = self.output;
         action(&Runner {
             config: self.config,
-            observers: &self.observers,
+            installed: &self.installed,
             library: self.library.dir(),
             binary: &self.binary,
             interrupt: &self.interrupt,
@@ -152,7 +154,7 @@ impl<'a> Session<'a> {
     fn place(&self, plan: &Plan) -> String {
         match plan.cluster {
             ClusterKind::Private => "a private cluster".to_owned(),
-            ClusterKind::Installed => self.observers.join(","),
+            ClusterKind::Installed => self.installed.profile.observers.join(","),
         }
     }
 
