@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use quorate_chaos::cluster::layout::PortLayout;
-use quorate_client::{Admin, Client, ClientBuilder, Refusal, SecurityConfig};
+use quorate_chaos::cluster::ClusterAccess;
+use quorate_client::{Admin, Client, ClientBuilder, Profile, Refusal, SecurityConfig};
 
 use crate::support::error::{print_stderr, CliError};
 use crate::support::options::GlobalArgs;
@@ -21,14 +22,15 @@ pub fn observers(global: &GlobalArgs) -> Vec<String> {
     }
 }
 
-/// Whether `--observers` is on the command line, as opposed to the environment.
-pub fn observers_flag_given() -> bool {
-    std::env::args_os().any(|arg| arg.to_string_lossy().starts_with("--observers"))
-}
-
 /// The TLS settings and the credentials from the flags, the environment and the profile.
 pub fn security(global: &GlobalArgs) -> Result<SecurityConfig, CliError> {
     Ok(global.connection.login(&global.observers)?.security.clone())
+}
+
+/// The cluster and the credentials, for drills and benchmarks.
+pub fn access(global: &GlobalArgs) -> Result<ClusterAccess, CliError> {
+    let profile = Profile { observers: observers(global), ..global.connection.settings(&global.observers)? };
+    Ok(ClusterAccess { profile, security: security(global)? })
 }
 
 /// The settings of every client that a command creates.
