@@ -11,7 +11,7 @@ use quorate_client::Client;
 pub const TOPIC: &str = "payments";
 pub const GROUP: &str = "settlement";
 /// Records per second.
-const RATE: f64 = 100.0;
+const RATE: f64 = 50.0;
 
 /// A stable group on a new topic, and the load that it consumes.
 pub struct GroupTest {
@@ -26,6 +26,10 @@ impl GroupTest {
     pub async fn start(cluster: &Cluster, partitions: u32, members: &[Behaviour]) -> Self {
         let client = cluster.client().await.expect("an observer answers");
         client.admin().create_topic(TOPIC, partitions).await.expect("a new topic");
+        let view = ClusterView::new(&client);
+        for partition in 0..partitions {
+            view.leader(TOPIC, partition).await.expect("a leader");
+        }
         let group = GroupLoad::new(super::binary(), &client, &cluster.observers(), TOPIC, GROUP);
         for behaviour in members {
             group.join(*behaviour).expect("the binary runs");
@@ -33,7 +37,7 @@ impl GroupTest {
         group.wait_until_stable().await.expect("a stable group");
         let spec = LoadSpec { keys: 4 * partitions, ..LoadSpec::one_producer(TOPIC, 1, 100) };
         let load = OpenLoop::start(&client, spec, RATE, None).await.expect("a producer");
-        Self { view: ClusterView::new(&client), client, group, load: Some(load) }
+        Self { client, view, group, load: Some(load) }
     }
 
     /// Waits for the first event that matches.

@@ -86,9 +86,9 @@ fn summary(report: &Report) -> Markup {
         }
         @if let Some(group) = &report.group_audit {
             div.tiles {
-                div { b.bad[group.unprocessed > 0] { (group.unprocessed) } small { "not processed by a consumer" } }
+                div { b.bad[group.unprocessed > 0] { (group.unprocessed) } small { "unprocessed records" } }
                 div { b { (format_optional_ms(measured.takeover_ms)) } small { "consumer takeover" } }
-                div { b { (format_optional_ms(measured.unmoved_pause_ms)) } small { "pause of unmoved partitions" } }
+                div { b { (format_optional_ms(measured.unmoved_pause_ms)) } small { "unmoved partitions' pause" } }
                 div { b { (format_optional_ms(measured.effect_gap_ms)) } small { "effect gap (commit to ack)" } }
             }
         }

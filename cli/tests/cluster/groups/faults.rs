@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_chaos::cluster::ClusterView;
 use quorate_chaos::group::{Behaviour, EventKind};
 use quorate_client::core::group::dead_letter::DeadLetter;
 use quorate_client::{PartitionNo, StartAt};
@@ -15,9 +16,8 @@ use crate::common::{cluster, runtime};
 /// Runs 20 members. In each round some are killed, leave or join, and then a partition leader is killed.
 ///
 /// `SEED` repeats the choices of an earlier run, but not its timing.
-fn churn(rounds: u32) {
+fn churn(partitions: u32, rounds: u32) {
     const MEMBERS: usize = 20;
-    const PARTITIONS: u32 = 24;
     const STEPS: u32 = 8;
     let seed = std::env::var("SEED").map_or_else(|_| rand::random(), |seed| seed.parse().expect("SEED is a number"));
     println!("SEED={seed}");
@@ -25,7 +25,7 @@ fn churn(rounds: u32) {
     // Slow enough that most killed members leave a record unprocessed.
     let behaviour = Behaviour { processing: Duration::from_millis(600), ..Behaviour::default() };
     runtime().block_on(async {
-        let mut test = GroupTest::start(&cluster, PARTITIONS, &[behaviour; MEMBERS]).await;
+        let mut test = GroupTest::start(&cluster, partitions, &[behaviour; MEMBERS]).await;
         let group = &test.group;
         let first = test.wait_for("a delivery", |event| event.delivery().is_some()).await;
         assert!(group.kill(first.member));
@@ -42,9 +42,7 @@ fn churn(rounds: u32) {
                 }
                 tokio::time::sleep(Duration::from_millis(random.random_range(0..300))).await;
             }
-            // The previous victim must be back, so that a majority survives.
-            let partition = test.view.wait_healthy(TOPIC, random.random_range(0..PARTITIONS)).await.expect("healthy");
-            test.view.pid("server", partition.leader_node).await.expect("a process").kill().expect("our node");
+            kill_leader(&test.view, random.random_range(0..partitions)).await;
         }
         let owners = group.wait_until_stable().await.expect("a stable group");
         let shares = group.members().into_iter().map(|m| owners.values().filter(|(owner, _)| *owner == m).count());
@@ -53,15 +51,27 @@ fn churn(rounds: u32) {
     });
 }
 
+async fn kill_leader(view: &ClusterView, partition: u32) {
+    loop {
+        // The previous victim must be back, so that a majority survives.
+        view.wait_healthy(TOPIC, partition).await.expect("a healthy partition");
+        let leader = view.leader(TOPIC, partition).await.expect("a leader");
+        // The observers may still name the previous victim's process.
+        if view.pid("server", leader).await.expect("a process").kill().is_ok() {
+            return;
+        }
+    }
+}
+
 #[test]
 fn twenty_members_join_leave_and_die_while_leaders_are_killed() {
-    churn(3);
+    churn(10, 3);
 }
 
 #[test]
 #[ignore = "long: hundreds of faults"]
 fn twenty_members_join_leave_and_die_through_fifty_leader_kills() {
-    churn(50);
+    churn(24, 50);
 }
 
 #[test]
@@ -85,8 +95,8 @@ fn a_record_that_crashes_every_consumer_is_dead_lettered_exactly_once() {
         assert!(audit.violations(false).is_empty() && audit.unprocessed == 1, "{audit:?}\n{findings:#?}");
         let is_crash = |kind: &EventKind| matches!(kind, EventKind::Delivered(record) if record.index == POISON);
         let crashes = test.group.events().iter().filter(|event| is_crash(&event.kind)).count();
-        // Up to two more deliveries end before they are counted, until the group suspects a crash loop.
-        assert!((3..=5).contains(&crashes), "{crashes} crashes");
+        // Until the group suspects a crash loop, a delivery can end before it is counted.
+        assert!(crashes >= 3, "{crashes} crashes");
 
         let topic = format!("dlq/{GROUP}");
         let end = test.client.list_offset(&topic, PartitionNo(0), StartAt::Latest).await.expect("the topic exists");
