@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Publishes, fetches and consumes in a group using only the .proto files and grpcio, and checks each node's gRPC services.
+"""Publishes, fetches and consumes in a group with only the .proto files and grpcio, and checks the gRPC services.
 
 usage: run.py [--venv DIR] [--topic TOPIC] OBSERVER...
 
 Creates a virtual environment (in DIR if given, else temporary), installs grpcio, its tools, its reflection and
-health clients and protobuf from PyPI, generates the stubs from ../../proto/proto, and runs roundtrip.py, services.py and
-group_check.py against a cluster that is already running.
+health clients and protobuf from PyPI, generates the stubs from ../../proto/proto, and runs roundtrip.py,
+services.py and group_check.py against a cluster that is already running.
 Exit status: 0 all checks passed, 1 a check failed, 2 usage, 3 the environment could not be created.
 """
 import argparse
