@@ -10,7 +10,7 @@ use quorate_proto::v1;
 use super::directory::{full_name, invalid_argument, parse_operation_id, DirectoryService};
 
 fn validate_retention(name: &str, retention: Retention) -> Result<Retention, Refusal> {
-    let action = "choose a valid limit with its unit (7d, 10GiB), or `forever` for no limit";
+    let action = "choose a value in that range, with its unit (7d, 10GiB); `forever` removes an age or size limit";
     retention.validate().map_err(|what| invalid_argument(name, what, action)).map(|()| retention)
 }
 

@@ -113,18 +113,18 @@ fn state(group: &GroupTrace) -> (&'static str, &'static str) {
         RecordState::RecordWaiting => ("waiting", "waiting for delivery"),
         RecordState::RecordInFlight => ("in_flight", "delivered, not acknowledged"),
         RecordState::RecordRetrying => ("retrying", "failed, not acknowledged"),
-        RecordState::RecordDone => match group.events.last().map(TraceEvent::kind) {
-            _ if ends_in_dead_letter(&group.events) => ("dead_lettered", "dead-lettered"),
-            Some(Kind::TraceAcked) => ("acknowledged", "acknowledged"),
-            Some(Kind::TraceSeek | Kind::TraceReset) => ("skipped", "skipped by a move of the group's offset"),
-            _ => ("done", "acknowledged, dead-lettered or skipped"),
-        },
+        RecordState::RecordDone => {
+            // A record that was acknowledged stays so if a reset is undone.
+            let mut kinds = group.events.iter().map(TraceEvent::kind);
+            let is_move = |kind: &Kind| matches!(kind, Kind::TraceSeek | Kind::TraceReset);
+            match kinds.clone().rfind(|kind| !is_move(kind)) {
+                Some(Kind::TraceAcked) => ("acknowledged", "acknowledged"),
+                Some(Kind::TraceDeadLettered) => ("dead_lettered", "dead-lettered"),
+                _ if kinds.any(|kind| is_move(&kind)) => ("skipped", "skipped by a move of the group's offset"),
+                _ => ("done", "acknowledged, dead-lettered or skipped"),
+            }
+        }
     }
-}
-
-/// A member acknowledges a record once its dead letter is stored (protocol G4). That is no successful processing.
-fn ends_in_dead_letter(events: &[TraceEvent]) -> bool {
-    events.iter().map(TraceEvent::kind).rfind(|kind| *kind != Kind::TraceAcked) == Some(Kind::TraceDeadLettered)
 }
 
 /// How often each member received the record.
@@ -168,8 +168,8 @@ fn add_group(text: &mut Text, group: &GroupTrace) {
     if group.events.len() >= TRACE_EVENTS_MAX {
         text.item(&format!("Only the latest {TRACE_EVENTS_MAX} events are shown and counted."));
     }
-    for (index, event) in group.events.iter().enumerate() {
-        let mut what = describe(event, ends_in_dead_letter(&group.events[..index]));
+    for event in &group.events {
+        let mut what = describe(event);
         let spread = Duration::from_micros(event.latest_us.abs_diff(event.earliest_us));
         if spread.as_millis() > 0 {
             what += &format!(" (within {})", human_duration(spread));
@@ -178,7 +178,7 @@ fn add_group(text: &mut Text, group: &GroupTrace) {
     }
 }
 
-fn describe(event: &TraceEvent, after_dead_letter: bool) -> String {
+fn describe(event: &TraceEvent) -> String {
     let TraceEvent { actor, attempt, reason, .. } = event;
     let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
     let by = if actor.is_empty() { String::new() } else { format!(" by {actor}") };
@@ -189,10 +189,9 @@ fn describe(event: &TraceEvent, after_dead_letter: bool) -> String {
     };
     match event.kind() {
         Kind::TraceDelivered => format!("delivered to {actor}, attempt {attempt}"),
-        Kind::TraceAcked if after_dead_letter => format!("dead letter stored{by}"),
         Kind::TraceAcked => format!("acknowledged{by}"),
         Kind::TraceNacked => format!("nacked{by}, attempt {attempt}{reason}"),
-        Kind::TraceDeadLettered => format!("dead-lettered{by}{reason}"),
+        Kind::TraceDeadLettered => format!("dead-lettered{by}"),
         Kind::TraceRequeued => format!("requeued{by}"),
         Kind::TraceSeek => format!("seek{by}: {moved}"),
         Kind::TraceReset => format!("reset{by}: {moved}"),
@@ -265,8 +264,9 @@ The history is complete, from the commit until 1970-01-01 00:00:50.000Z.";
         let name = |kinds: &[Kind]| state(&done(kinds.iter().map(|kind| event(11, *kind, "w1")).collect())).0;
         assert_eq!(name(&[]), "done");
         assert_eq!(name(&[Kind::TraceDelivered, Kind::TraceReset]), "skipped");
-        assert_eq!(name(&[Kind::TraceDeadLettered, Kind::TraceAcked]), "dead_lettered");
-        let retried = [Kind::TraceDeadLettered, Kind::TraceAcked, Kind::TraceRequeued, Kind::TraceAcked];
+        assert_eq!(name(&[Kind::TraceAcked, Kind::TraceReset, Kind::TraceReset]), "acknowledged");
+        assert_eq!(name(&[Kind::TraceNacked, Kind::TraceDeadLettered]), "dead_lettered");
+        let retried = [Kind::TraceDeadLettered, Kind::TraceRequeued, Kind::TraceAcked];
         assert_eq!(name(&retried), "acknowledged");
     }
 

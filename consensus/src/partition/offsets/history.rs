@@ -217,9 +217,11 @@ impl History {
                 if events.len() == TRACE_EVENTS_MAX {
                     events.pop_front();
                 }
+                // A merged event may have begun with other records, before this record's previous event.
+                let previous_us = events.back().map_or(i64::MIN, |previous| previous.earliest_us);
                 events.push_back(TraceEvent {
                     kind: event.kind,
-                    earliest_us: slice.start_us.saturating_add(event.earliest_us.into()),
+                    earliest_us: slice.start_us.saturating_add(event.earliest_us.into()).max(previous_us),
                     latest_us: slice.start_us.saturating_add(event.latest_us.into()),
                     actor: slice.actor.clone(),
                     attempt: event.attempt,

@@ -304,8 +304,9 @@ fn the_history_names_each_member_and_ignores_repeated_reports() {
     let expected = [(TraceDelivered, "a".into(), 1), (TraceDelivered, "b".into(), 2), (TraceAcked, "b".into(), 0)];
     assert_eq!(f.events(3), expected);
     assert_eq!(f.events(0).len(), 2, "offset 0 was acknowledged before the second delivery");
-    let acked = f.trace(3).events.pop().unwrap();
-    assert_eq!((acked.earliest_us, acked.latest_us), (1_000_000, 1_400_000));
+    let acked = |offset| f.trace(offset).events.pop().map(|acked| (acked.earliest_us, acked.latest_us));
+    assert_eq!(acked(0), Some((1_000_000, 1_400_000)));
+    assert_eq!(acked(3), Some((1_400_000, 1_400_000)), "it cannot precede the second delivery");
 }
 
 #[test]
