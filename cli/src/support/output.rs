@@ -142,6 +142,18 @@ impl Text {
         self.0.push(line);
     }
 
+    /// Adds a command that can be copied into a shell. A long one is continued between its parts.
+    pub fn command(&mut self, parts: impl IntoIterator<Item = String>) {
+        let mut line = " ".to_owned();
+        for part in parts {
+            if !line.trim().is_empty() && line.len() + " ".len() + part.len() + " \\".len() > TEXT_WIDTH {
+                self.0.push(std::mem::replace(&mut line, "   ".to_owned()) + " \\");
+            }
+            line = format!("{line} {part}");
+        }
+        self.0.push(line);
+    }
+
     fn wrapped(&mut self, first: &str, rest: &str, text: &str) {
         let width = TEXT_WIDTH - rest.len();
         let mut indents = std::iter::once(first).chain(std::iter::repeat(rest));
@@ -281,6 +293,13 @@ mod tests {
     fn long_names_keep_both_ends_and_adjacent_numbers_form_ranges() {
         assert_eq!([shorten("worker-1", 8), shorten("worker-12", 6)], ["worker-1", "wor…12"]);
         assert_eq!([number_ranges([0..1, 1..3, 5..6]), number_ranges([])], ["0-2, 5", "-"]);
+    }
+
+    #[test]
+    fn a_long_command_is_continued_between_its_parts() {
+        let (mut text, long) = (Text::default(), format!("--to {}", "1".repeat(60)));
+        text.command(["quorate a".to_owned(), long.clone(), "--plan P".to_owned()]);
+        assert_eq!(text.to_string(), format!("  quorate a {long} \\\n    --plan P"));
     }
 
     #[test]

@@ -129,7 +129,7 @@ pub fn show(group: &str, stored: &StoredDeadLetter) -> Text {
         text.line("The value and the headers were too large. To read the original record:");
         let (topic, partition, offset) = (short_topic(letter), letter.partition.get(), letter.offset.get());
         let topic = shlex::try_quote(&topic).unwrap_or_default();
-        text.verbatim(format!("  quorate consume {topic} --partition {partition} --from {offset} --count 1"));
+        text.command([format!("quorate consume {topic}"), format!("-p {partition} --from {offset} --count 1")]);
     } else {
         text.line(&format!("value, {}:", plural(letter.value.len(), "byte")));
         // Wrapping between words would change the white space.

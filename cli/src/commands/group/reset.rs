@@ -26,7 +26,7 @@ impl Change<'_> {
             text.item(&format!("{} {topic} to {target}", if is_undo { "undo the reset of" } else { "reset" }));
         } else {
             let verb = if is_undo { "Undid the reset of" } else { "Reset" };
-            text.line(&format!("{verb} {group} in {topic} to {target}; see `quorate audit show`."));
+            text.line(&format!("{verb} {group} in {topic} to {target}."));
         }
         let row = |change: &OffsetChange| {
             let (redelivered, skipped) = (change.redelivered.to_string(), change.skipped.to_string());
@@ -35,14 +35,13 @@ impl Change<'_> {
         let header = ["partition", "before", "after", "redelivered", "skipped"];
         text.table(&header, report.partitions.iter().map(row).collect(), &[0, 1, 2, 3, 4]);
         self.effect(&mut text, report);
-        // The commands are not wrapped, so that they can be copied.
         let short_topic = topic.parse::<TopicName>().map_or_else(|_| topic.clone(), |name| name.short());
         if let Some(plan) = &report.plan {
             text.line(&format!("plan {plan}, valid 10 min. To execute it:"));
-            text.verbatim(format!("  {} --plan {plan}", self.command(group, &short_topic)));
+            text.command(self.command(group, &short_topic).into_iter().chain([format!("--plan {plan}")]));
         } else if !is_undo {
-            text.line("To reverse it:");
-            text.verbatim(format!("  {}", Self::Undo.command(group, &short_topic)));
+            text.line("It is recorded in `quorate audit show`. To reverse it:");
+            text.command(Self::Undo.command(group, &short_topic));
         }
         text
     }
@@ -57,17 +56,14 @@ impl Change<'_> {
             let noun = if selected.len() == 1 { "partition" } else { "partitions" };
             (!selected.is_empty()).then(|| format!("{noun} {}", number_ranges(numbers.map(|n| n..n + 1))))
         };
+        text.line(&format!("{redelivered} {verb} be redelivered, and {skipped} skipped."));
         if let Self::Undo = self {
-            text.line(&format!("At most {redelivered} {verb} be redelivered, and at least {skipped} skipped."));
-            text.line("Records that were acknowledged before the reset stay acknowledged.");
-        } else {
-            text.line(&format!("{redelivered} {verb} be redelivered, and {skipped} skipped."));
-            if let Some(kept) = partitions(&|change| change.before == change.after && change.redelivered > 0) {
-                text.line(&format!(
-                    "Where the offset stays ({kept}), the acknowledgements above it are dropped, so those \
-                     records are redelivered too."
-                ));
-            }
+            text.line("Earlier acknowledgements above these offsets return too, and are not counted.");
+        } else if let Some(kept) = partitions(&|change| change.before == change.after && change.redelivered > 0) {
+            text.line(&format!(
+                "Where the offset stays ({kept}), the acknowledgements above it are dropped, so those records are \
+                 redelivered too."
+            ));
         }
         if let Some(unset) = partitions(&|change| change.after.is_none()) {
             text.line(&format!("Without an offset ({unset}), the next consumer's start position applies."));
@@ -79,12 +75,16 @@ impl Change<'_> {
         }
     }
 
-    fn command(&self, group: &str, topic: &str) -> String {
-        let Self::Reset { to, partitions } = self else { return format!("quorate group undo {group} --topic {topic}") };
-        let to = shlex::try_quote(to).unwrap_or_default();
-        let numbers: Vec<String> = partitions.iter().map(u32::to_string).collect();
-        let flag = if numbers.is_empty() { "" } else { " --partition " };
-        format!("quorate group reset {group} --topic {topic} --to {to}{flag}{}", numbers.join(","))
+    /// The command without its plan token, and each of its flags.
+    fn command(&self, group: &str, topic: &str) -> Vec<String> {
+        let verb = if let Self::Undo = self { "undo" } else { "reset" };
+        let mut parts = vec![format!("quorate group {verb} {group}"), format!("--topic {topic}")];
+        if let Self::Reset { to, partitions } = self {
+            parts.push(format!("--to {}", shlex::try_quote(to).unwrap_or_default()));
+            let numbers: Vec<String> = partitions.iter().map(u32::to_string).collect();
+            parts.extend((!numbers.is_empty()).then(|| format!("--partition {}", numbers.join(","))));
+        }
+        parts
     }
 
     pub fn json(&self, group: &str, report: &GroupResetReport) -> Value {

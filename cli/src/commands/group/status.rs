@@ -35,9 +35,10 @@ pub fn describe(status: &GroupStatus) -> Text {
         text.line("");
         text.line(&format!("{}: {}", topic.topic, Total::of(&partitions).sentence()));
         if let Some(reset) = &topic.last_reset {
-            let verb = if reset.undo { "undid the reset" } else { "reset it" };
+            let undone = if reset.undo { ", undone" } else { "" };
             let (who, when) = (escape(&reset.principal), format_timestamp(reset.at_us));
-            text.item(&format!("{who} {verb} to {} at {when}", escape(&reset.target)));
+            text.item(&format!("last reset: to {}{undone}", escape(&reset.target)));
+            text.item(&format!("at {when} by {who}"));
         }
         let row = |partition: &&GroupPartition| {
             let owner = owner(status, partition).map_or("-".to_owned(), |name| shorten(&escape(name), OWNER_WIDTH));

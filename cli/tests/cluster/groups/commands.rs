@@ -47,8 +47,7 @@ fn consume(name: &str, flags: &str) -> CommandOutput {
 
 /// Previews a reset or an undo, and runs the command that the preview suggests.
 fn execute(line: &str) -> Value {
-    let preview = run(line).ok().text();
-    json(preview.lines().last().and_then(|line| line.trim().strip_prefix("quorate ")).expect("a command"))
+    json(&text(line).rsplit_once("  quorate ").expect("a command").1.replace('\\', ""))
 }
 
 fn member(client: &Client, name: &str) -> GroupConsumerBuilder {
