@@ -227,7 +227,9 @@ async fn attempts_survive_the_leader_and_the_member(client: &Client) -> Topic {
     view.pid("server", leader).await.unwrap().kill().unwrap();
     within("an acknowledgement across the failover", first.ack()).await.unwrap();
     assert_eq!(consumer.status()[0].committed, Some(Offset(1)));
+    let mut events = consumer.events();
     drop(consumer);
+    while within("the member's end", events.next()).await.is_some() {}
     assert_eq!(second.ack().await.unwrap_err().reason, Reason::StaleMember);
 
     let mut successor = topic.join().await;
