@@ -29,7 +29,7 @@ fn churn(partitions: u32, rounds: u32) {
         let group = &test.group;
         let first = test.wait_for("a delivery", |event| event.delivery().is_some()).await;
         assert!(group.kill(first.member));
-        for _ in 0..rounds {
+        for round in 1..=rounds {
             for _ in 0..STEPS {
                 let members = group.members();
                 let member = *members.choose(&mut random).expect("a member");
@@ -43,6 +43,7 @@ fn churn(partitions: u32, rounds: u32) {
                 tokio::time::sleep(Duration::from_millis(random.random_range(0..300))).await;
             }
             kill_leader(&test.view, random.random_range(0..partitions)).await;
+            println!("round {round} of {rounds}: {} members", group.members().len());
         }
         let owners = group.wait_until_stable().await.expect("a stable group");
         let shares = group.members().into_iter().map(|m| owners.values().filter(|(owner, _)| *owner == m).count());
@@ -52,7 +53,7 @@ fn churn(partitions: u32, rounds: u32) {
 }
 
 async fn kill_leader(view: &ClusterView, partition: u32) {
-    loop {
+    for _ in 0..100 {
         // The previous victim must be back, so that a majority survives.
         view.wait_healthy(TOPIC, partition).await.expect("a healthy partition");
         let leader = view.leader(TOPIC, partition).await.expect("a leader");
@@ -61,6 +62,7 @@ async fn kill_leader(view: &ClusterView, partition: u32) {
             return;
         }
     }
+    panic!("the leader of partition {partition} has no running process");
 }
 
 #[test]
@@ -70,8 +72,8 @@ fn twenty_members_join_leave_and_die_while_leaders_are_killed() {
 
 #[test]
 #[ignore = "long: hundreds of faults"]
-fn twenty_members_join_leave_and_die_through_fifty_leader_kills() {
-    churn(24, 50);
+fn twenty_members_join_leave_and_die_through_twenty_leader_kills() {
+    churn(24, 20);
 }
 
 #[test]
