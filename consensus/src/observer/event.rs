@@ -205,7 +205,7 @@ pub enum ObserverEvent {
         /// The message.
         heartbeat: Box<v1::MemberHeartbeat>,
     },
-    /// A member's stream ended.
+    /// A member's stream ended. The core still sends its last response, after the removal if the member has left.
     MemberStreamClosed {
         /// The stream.
         stream: Ticket,

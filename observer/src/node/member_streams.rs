@@ -36,12 +36,8 @@ impl MemberStreams {
             handle.responses.send_replace(Some(response));
         }
         if is_last {
-            self.remove(stream);
+            self.0.remove(&stream);
         }
-    }
-
-    pub(super) fn remove(&mut self, stream: Ticket) {
-        self.0.remove(&stream);
     }
 
     /// Sends all members to the next leader, because this observer shuts down. The core does not see the streams end,

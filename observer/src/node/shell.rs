@@ -100,10 +100,8 @@ impl Shell {
                 self.dispatch(ObserverEvent::MemberStreamOpened { stream, principal });
             }
             Request::Session(event) => {
-                match &event {
-                    ObserverEvent::SessionClosed { session } => drop(self.sessions.remove(session)),
-                    ObserverEvent::MemberStreamClosed { stream, .. } => self.members.remove(*stream),
-                    _ => {}
+                if let ObserverEvent::SessionClosed { session } = &event {
+                    self.sessions.remove(session);
                 }
                 self.dispatch(event);
             }

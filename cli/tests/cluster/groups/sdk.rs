@@ -56,8 +56,11 @@ async fn every_record_arrives_once_and_in_order(client: &Client) {
         delivery.ack();
     }
     assert_eq!(consumer.close().await, Ok(()));
-    let group = client.admin().describe_group(topic.name).await.unwrap();
-    assert_eq!((group.lag(), group.description.members.len()), (Ok(0), 0));
+    assert_eq!(client.admin().group_lag(topic.name).await, Ok(0));
+    // An observer that has just been starved of CPU keeps the member until its session times out.
+    let admin = client.admin();
+    let left = async { while !admin.describe_group(topic.name).await.unwrap().description.members.is_empty() {} };
+    within("an empty group", left).await;
 }
 
 async fn a_missing_offset_is_an_error_until_a_seek(client: &Client) {

@@ -61,10 +61,9 @@ impl GroupSessions {
         Ok(session.attach(stream))
     }
 
-    pub fn detach(&mut self, member: MemberId, left: bool) {
-        if let Some(session) = self.sessions.get_mut(&member) {
-            session.detach(left);
-        }
+    /// Returns whether the member keeps the stream until it has been removed.
+    pub fn on_stream_closed(&mut self, member: MemberId, left: bool) -> bool {
+        self.sessions.get_mut(&member).is_some_and(|session| session.on_stream_closed(left))
     }
 
     /// Records and answers a heartbeat. Returns whether the group must be reconciled.
@@ -204,7 +203,7 @@ impl GroupSessions {
     fn removed(&self, cause: RemovalCause) -> Refusal {
         let what = match cause {
             RemovalCause::TopicDeleted => return topic_deleted(&self.name),
-            RemovalCause::StreamClosed => "the member was removed when its previous stream closed".to_owned(),
+            RemovalCause::StreamClosed => "the member was removed because it closed its stream".to_owned(),
             RemovalCause::SessionTimeout => {
                 format!("the member was removed after {} without a heartbeat", human_duration(SESSION_TIMEOUT))
             }

@@ -179,12 +179,18 @@ impl GroupCoordinator {
 
     /// Handles the end of a stream. The member has left, unless the connection timed out or this observer may have
     /// caused the close by a pause of its own. In those cases the member has until its session timeout to return.
+    ///
+    /// A member that has left gets its last response once its removal is applied, so it can wait for that.
     pub fn on_stream_closed<P: Policy>(&mut self, ctx: &mut Context<'_, P>, stream: Ticket, timed_out: bool) {
-        self.streams.unidentified.remove(&stream);
-        let Some((name, member)) = self.streams.members.remove(&stream) else { return };
+        let closed = || busy("the stream was closed".to_owned());
+        if self.streams.unidentified.contains_key(&stream) {
+            return self.streams.end(ctx, stream, closed());
+        }
+        let Some((name, member)) = self.streams.members.get(&stream).cloned() else { return };
         self.clock.advance(ctx.now);
-        if let Some(group) = self.groups.get_mut(&name) {
-            group.detach(member, !timed_out && !self.clock.has_just_resumed());
+        let left = !timed_out && !self.clock.has_just_resumed();
+        if !self.groups.get_mut(&name).is_some_and(|group| group.on_stream_closed(member, left)) {
+            self.streams.end(ctx, stream, closed());
         }
         self.reconcile(ctx, &name);
     }

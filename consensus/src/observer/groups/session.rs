@@ -94,6 +94,13 @@ impl Session {
         (self.stream, self.left) = (None, left);
     }
 
+    /// Returns whether the session keeps the stream, to confirm the member's removal on it.
+    pub fn on_stream_closed(&mut self, left: bool) -> bool {
+        self.left = left;
+        self.stream.take_if(|_| !left || self.phase != Phase::Joined);
+        self.stream.is_some()
+    }
+
     pub fn on_heartbeat(&mut self, now: BootTime, heartbeat: v1::MemberHeartbeat, grants: &Grants) {
         let key = |grant: &v1::Grant| (grant.partition, grant.epoch);
         let current: BTreeSet<(u32, u64)> = grants.iter().map(|(grant, _)| key(grant)).collect();

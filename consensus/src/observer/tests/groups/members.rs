@@ -75,6 +75,7 @@ fn a_closed_stream_moves_the_partitions_in_one_command() {
     assert_eq!(second.partitions(&cluster), [0, 1, 2, 3]);
     assert_eq!(cluster.directory().applied().0, applied.next());
     assert_eq!(events(&cluster), [("m1", GroupEventKind::Removed(RemovalCause::StreamClosed))]);
+    assert_eq!(first.error(&cluster), Some(Reason::StaleMember), "the last response confirms the removal");
 }
 
 #[test]
@@ -96,6 +97,7 @@ fn a_timed_out_connection_leaves_the_member_its_session() {
     let (mut cluster, mut first, second) = two_members();
     let grants = first.grants(&cluster);
     first.close(&mut cluster, true);
+    assert_eq!(first.error(&cluster), Some(Reason::Busy));
     cluster.run_with(&[&second], MS(2_500));
     first.connect(&mut cluster);
     assert_eq!(first.grants(&cluster), grants);
