@@ -56,8 +56,11 @@ async fn every_record_arrives_once_and_in_order(client: &Client) {
         delivery.ack();
     }
     assert_eq!(consumer.close().await, Ok(()));
-    let group = client.admin().describe_group(topic.name).await.unwrap();
-    assert_eq!((group.lag(), group.description.members.len()), (Ok(0), 0));
+    assert_eq!(client.admin().group_lag(topic.name).await, Ok(0));
+    // An observer that has just been starved of CPU keeps the member until its session times out.
+    let admin = client.admin();
+    let left = async { while !admin.describe_group(topic.name).await.unwrap().description.members.is_empty() {} };
+    within("an empty group", left).await;
 }
 
 async fn a_missing_offset_is_an_error_until_a_seek(client: &Client) {
@@ -227,7 +230,9 @@ async fn attempts_survive_the_leader_and_the_member(client: &Client) -> Topic {
     view.pid("server", leader).await.unwrap().kill().unwrap();
     within("an acknowledgement across the failover", first.ack()).await.unwrap();
     assert_eq!(consumer.status()[0].committed, Some(Offset(1)));
+    let mut events = consumer.events();
     drop(consumer);
+    while within("the member's end", events.next()).await.is_some() {}
     assert_eq!(second.ack().await.unwrap_err().reason, Reason::StaleMember);
 
     let mut successor = topic.join().await;
