@@ -194,6 +194,7 @@ pub const MUTANTS: &[Mutant] = &[
 
 /// Known seeds for the mutants that survive many runs. The search starts there. A stale seed only makes it slower.
 const KNOWN_SEEDS: &[(Rule, u64)] = &[
+    (Rule::ResetBeforeClaim, 8),
     (Rule::ContactStamp, 85),
     (Rule::ClockPerEvent, 133),
     (Rule::NewIdAfterLoss, 154),

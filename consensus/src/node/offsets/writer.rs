@@ -42,11 +42,18 @@ pub(crate) struct OffsetsWriter {
     queued_bytes: usize,
     /// At most one entry, so that requests batch up behind it. Its last operations belong to these requests.
     proposed: Proposals<Vec<Waiter>>,
+    /// The latest proposed entry has a seek or a requeue.
+    proposed_rewind: bool,
 }
 
 impl OffsetsWriter {
     pub(crate) fn has_proposed(&self) -> bool {
         !self.proposed.is_empty()
+    }
+
+    /// Whether the entry in flight may make a group need records that the applied state shows as acknowledged.
+    pub(crate) fn is_rewinding(&self) -> bool {
+        self.has_proposed() && self.proposed_rewind
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -137,6 +144,10 @@ impl OffsetsWriter {
             return;
         };
         self.queued_bytes -= bytes;
+        self.proposed_rewind = entry.operations.iter().any(|operation| match &operation.kind {
+            Some(Kind::Commit(commit)) => commit.seek.is_some(),
+            kind => matches!(kind, Some(Kind::Requeue(_))),
+        });
         let mut waiters: Vec<_> = self.queued.drain(..count).map(|(waiter, _)| waiter).collect();
         if !P::enforces(Rule::OffsetsAfterCommit) {
             let (mut store, log) = (local.state_machine().offsets().clone(), local.state_machine().bounds());

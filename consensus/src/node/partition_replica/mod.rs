@@ -319,7 +319,8 @@ impl<P: Policy> PartitionReplica<P> {
     }
 
     pub(crate) fn on_survey(&mut self, survey: SegmentSurvey, ctx: &mut Context<'_>) {
-        self.trimmer.on_survey(survey, self.outgoing.is_active(), &mut self.local, ctx);
+        let is_rewinding = self.local.assignment().retention.until_consumed && self.offsets.is_rewinding();
+        self.trimmer.on_survey(survey, self.outgoing.is_active() || is_rewinding, &mut self.local, ctx);
     }
 
     pub(crate) fn on_keys_indexed(&mut self, block: Arc<KeyBlock>) {

@@ -124,11 +124,12 @@ impl LogTrimmer {
         });
     }
 
-    /// Storage has answered a survey: rolls the active segment or proposes a trim.
+    /// Storage has answered a survey: rolls the active segment or proposes a trim. `defer_trim` leaves the trim to the
+    /// next survey: during a handoff, or while an entry in flight may change which records a group needs.
     pub(crate) fn on_survey<P: Policy>(
         &mut self,
         survey: SegmentSurvey,
-        handing_off: bool,
+        defer_trim: bool,
         local: &mut LocalReplica<P>,
         ctx: &mut Context<'_>,
     ) {
@@ -149,7 +150,7 @@ impl LogTrimmer {
             self.rolled = true;
             ctx.out.push(NodeEffect::RollSegment(local.group()));
             self.request_survey(local, ctx);
-        } else if let Some(low) = trim_point(retention, &self.survey, now).filter(|_| !handing_off) {
+        } else if let Some(low) = trim_point(retention, &self.survey, now).filter(|_| !defer_trim) {
             self.propose_trim(low.min(state.high_watermark()), time, local, ctx.now);
         }
     }

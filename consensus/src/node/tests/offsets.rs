@@ -60,6 +60,16 @@ impl Cluster {
         self.nodes[&id].offsets[&ticket].clone().map(|report| report.response)
     }
 
+    /// Reports four closed segments of 10 records to the leader. Returns its low watermark afterwards.
+    fn trim_segments(&mut self) -> Offset {
+        let newest = self.cluster_time();
+        let closed = (1..=4).map(|n| ClosedSegment { end: Offset(n * 10), bytes: 1_000, newest }).collect();
+        let survey = SegmentSurvey { bytes: 4_500, closed, active: None, oldest: Some(newest) };
+        self.event(1, NodeEvent::SegmentsSurveyed { group: GROUP, survey });
+        self.settle();
+        self.nodes[&1].view.low_watermark
+    }
+
     fn refused(&mut self, id: u64, call: OffsetsCall) -> Reason {
         self.call(id, call).unwrap_err().reason
     }
@@ -147,17 +157,28 @@ fn retention_until_consumed_keeps_the_segments_that_a_group_needs() {
     let mut cluster = Cluster::with_claim();
     let retention = Retention { bytes: Some(1), until_consumed: true, ..Retention::default() };
     cluster.assign_group(3, &registered(), retention);
-    let trim = |cluster: &mut Cluster| {
-        let newest = cluster.cluster_time();
-        let closed = (1..=4).map(|n| ClosedSegment { end: Offset(n * 10), bytes: 1_000, newest }).collect();
-        let survey = SegmentSurvey { bytes: 4_500, closed, active: None, oldest: Some(newest) };
-        cluster.event(1, NodeEvent::SegmentsSurveyed { group: GROUP, survey });
-        cluster.settle();
-        cluster.nodes[&1].view.low_watermark
-    };
-    assert_eq!(trim(&mut cluster), Offset::ZERO, "the group has no offset yet");
+    assert_eq!(cluster.trim_segments(), Offset::ZERO, "the group has no offset yet");
     cluster.call(1, seek(5, Some(25))).unwrap();
-    assert_eq!(trim(&mut cluster), Offset(20));
+    assert_eq!(cluster.trim_segments(), Offset(20));
     cluster.assign_group(4, &registered(), Retention { until_consumed: false, ..retention });
-    assert_eq!((trim(&mut cluster), cluster.committed_offset(1, 0)), (Offset(40), Some(25)));
+    assert_eq!((cluster.trim_segments(), cluster.committed_offset(1, 0)), (Offset(40), Some(25)));
+}
+
+#[test]
+fn retention_until_consumed_respects_a_seek_or_requeue_that_is_in_flight() {
+    let requeue = OffsetsCall::Requeue(v1::RequeueRequest { group: NAME.into(), offset: 15, ..Default::default() });
+    for call in [seek(5, Some(15)), requeue] {
+        let mut cluster = Cluster::with_claim();
+        let retention = Retention { bytes: Some(1), until_consumed: true, ..Retention::default() };
+        cluster.assign_group(3, &registered(), retention);
+        cluster.call(1, seek(5, Some(45))).unwrap();
+        cluster.blocked_links.extend([(1, 2), (1, 3)]);
+        let ticket = cluster.send_call(1, call);
+        cluster.settle();
+        cluster.trim_segments();
+        cluster.blocked_links.clear();
+        cluster.advance(500);
+        assert!(cluster.nodes[&1].offsets[&ticket].is_ok());
+        assert_eq!(cluster.trim_segments(), Offset(10));
+    }
 }
