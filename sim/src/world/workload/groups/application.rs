@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_client::core::group::{Delivery, GroupCore};
 use quorate_consensus::policy::Policy;
 use quorate_proto::refusal::{Reason, Refusal};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::member::Member;
 use crate::checker::groups::delivery;
@@ -89,7 +89,9 @@ impl<P: Policy> World<P> {
 
     fn finish_delivery(&mut self, member: &mut Member, delivery: Delivery, seeks: u64) {
         let (record, epoch, clock) = (delivery.record(), delivery.epoch(), self.member_clock(member));
-        let (cursor, offset, hash) = (member.cursor(record.partition), record.offset, xxh3_64(&record.value));
+        let (cursor, offset) = (member.cursor(record.partition), record.offset);
+        // All runs publish the same values, so the seed decides which of them are bad.
+        let hash = xxh3_64_with_seed(&record.value, self.seed);
         let has_deadly = self.plan.consumers.as_ref().is_some_and(|plan| plan.deadly_records) && !self.is_calm();
         if has_deadly && hash.is_multiple_of(DEADLY_ONE_IN) {
             self.coverage.count("crashes by deadly records");
