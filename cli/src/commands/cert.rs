@@ -99,11 +99,12 @@ pub fn run(command: &CertCommand, output: &Output) -> Result<ExitCode, CliError>
 fn issue(args: &IssueArgs, output: &Output) -> Result<(), CliError> {
     let ca = CaFolder::read(&args.ca)?;
     let cluster = ca.cluster();
-    let identity = match (&args.user, &args.recovery, args.node) {
-        (Some(name), ..) => Identity::user(cluster, name),
-        (_, Some(name), _) => Identity::recovery(cluster, name),
-        (.., Some(id)) => Ok(Identity::node(cluster, NodeId(id))),
-        _ => Ok(Identity::observer(cluster, NodeId(args.observer.expect("clap requires one identity")))),
+    // `user` comes last, because clap also fills it from the global option's variable QUORATE_USER.
+    let identity = match (&args.recovery, args.node, args.observer) {
+        (Some(name), ..) => Identity::recovery(cluster, name),
+        (_, Some(id), _) => Ok(Identity::node(cluster, NodeId(id))),
+        (.., Some(id)) => Ok(Identity::observer(cluster, NodeId(id))),
+        _ => Identity::user(cluster, args.user.as_deref().expect("clap requires one identity")),
     };
     let identity = identity.map_err(|bad| CliError::usage(bad.to_string()))?;
     if !args.force && [CERT, KEY].iter().any(|name| args.out.join(name).exists()) {

@@ -368,7 +368,8 @@ fn tokens_are_renewed_without_an_error_and_the_ca_key_recovers_a_lost_admin() {
     as_admin(&cluster, "user delete admin").ok();
     assert_fails(&as_admin(&cluster, "user list"), 1, "admin lacks the right `admin`");
     let (ca, out) = (cluster.files().ca(), cluster.files().root.join("recovery"));
-    as_admin(&cluster, &format!("cert issue --ca {} --recovery carol --out {}", ca.display(), out.display())).ok();
+    let issue = format!("cert issue --ca {} --recovery carol --out {}", ca.display(), out.display());
+    run(command(&cluster, &issue).env("QUORATE_USER", "ignored")).ok();
     as_admin(&cluster, &format!("acl grant admin admin --cluster --profile {}/profile.toml", out.display())).ok();
     as_admin(&cluster, "user list").ok();
 }
