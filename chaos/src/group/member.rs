@@ -14,6 +14,9 @@ use crate::cluster::ClusterAccess;
 use crate::workload::payload::PayloadHeader;
 use crate::Error;
 
+/// A member that leaves waits this long for the outcomes of its acks.
+const ACK_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// What a member does with its records.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Behaviour {
@@ -69,7 +72,9 @@ pub async fn run_member(spec: &str) -> Result<(), Error> {
             }
         }
     }
-    handlers.join_all().await;
+    // If the cluster is gone, acks are retried forever.
+    let finished = tokio::time::timeout(ACK_TIMEOUT, handlers.join_all()).await;
+    finished.map_err(|_| Error::new(format!("acks have no outcome after {ACK_TIMEOUT:?}")))?;
     match consumer.close().await {
         Err(refusal) if refusal.reason != Reason::StaleMember => Err(refusal.into()),
         _ => Ok(()),
