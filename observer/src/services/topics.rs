@@ -33,6 +33,10 @@ impl DirectoryService {
             let what = format!("the partition count is {partitions}, but must be from 1 to {MAX_PARTITIONS}");
             return Err(invalid_argument(&name, what, "choose a count in that range"));
         }
+        if partitions != 1 && quorate_proto::access::dead_letter_group(&name).is_some() {
+            let what = "the namespace `dlq` is for dead-letter topics, which have one partition".to_owned();
+            return Err(invalid_argument(&name, what, "use --partitions 1"));
+        }
         let operation = parse_operation_id(&name, &request.operation_id)?;
         let retention = validate_retention(&name, retention)?;
         let topic_id = TopicId(rand::random());

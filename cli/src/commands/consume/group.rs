@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use quorate_client::{Admin, CommitFuture, GroupConsumer, GroupEvent, GroupEvents, Reason, Refusal, StartAt};
+use quorate_client::{
+    Admin, Client, CommitFuture, GroupConsumer, GroupEvent, GroupEvents, Offset, Reason, Refusal, StartAt,
+};
 use quorate_proto::groups::GroupName;
 use quorate_proto::names::TopicName;
 use rustix::event::{poll, PollFd, PollFlags, Timespec};
@@ -40,6 +42,9 @@ pub async fn run(args: &ConsumeArgs, group: &str, global: &GlobalArgs, output: &
     let start = start_position(args)?;
     group.parse::<GroupName>().map_err(Refusal::from)?;
     let client = client(global).await?;
+    if let StartAt::Offset(offset) = start {
+        within_timeout(global, "checking --from", check_start(&client, &args.topic, group, offset)).await?;
+    }
     let name = args.member_name.clone().unwrap_or_else(|| format!("consume-{}", std::process::id()));
     // Printing cannot fail because of a record, so this member never sends one to the dead-letter topic.
     let builder = client.consumer(&args.topic).group(group).start_at(start).member_name(name).max_deliveries(u32::MAX);
@@ -85,6 +90,30 @@ fn start_position(args: &ConsumeArgs) -> Result<StartAt, CliError> {
         }
         Some(start) => Ok(start),
     }
+}
+
+/// Refuses an offset unless every partition that would start there has it. Otherwise only the others would move.
+async fn check_start(client: &Client, topic: &str, group: &str, offset: Offset) -> Result<(), Refusal> {
+    let numbers = client.list_partitions(topic).await?;
+    let known = match client.admin().describe_group(group).await {
+        Err(refusal) if refusal.reason == Reason::UnknownGroup => Vec::new(),
+        status => status?.partitions,
+    };
+    for number in numbers {
+        let mut own =
+            known.iter().filter(|known| known.partition == number && known.topic.parse() == topic.parse::<TopicName>());
+        if own.any(|known| known.progress.as_ref().is_ok_and(|progress| progress.offset.is_some())) {
+            continue;
+        }
+        let low = client.list_offset(topic, number, StartAt::Earliest).await?.get();
+        let high = client.list_offset(topic, number, StartAt::Latest).await?.get();
+        if !(low..=high).contains(&offset.get()) {
+            let what = format!("--from {} is outside the partition's offsets, {low} to {high}", offset.get());
+            let action = "choose an offset that every partition has, or use `quorate group reset --partition`";
+            return Err(Refusal::new(Reason::OffsetOutOfRange, what, format!("{topic}/{}", number.get()), action));
+        }
+    }
+    Ok(())
 }
 
 /// Completes once the group has acknowledged the records that exist now, whichever member receives them.
@@ -208,6 +237,12 @@ impl Member<'_> {
                 }
                 GroupEvent::Stalled { partition, reason } => {
                     print_stderr(&format!("warning: {topic}/{} is stalled: {reason}", partition.get()));
+                }
+                GroupEvent::Lost { partition } => {
+                    print_stderr(&format!(
+                        "warning: lost {topic}/{}; its last records may be repeated",
+                        partition.get()
+                    ));
                 }
                 _ => {}
             }

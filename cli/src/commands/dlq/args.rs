@@ -39,7 +39,8 @@ Each record is read from its original partition, so retention must not have
 deleted it. It starts with a new attempt count, and gets a new dead letter if it
 fails again. Later records with its key may have been processed in the meantime.
 
-Settled dead letters are left alone. The exit code is 1 if a retry fails.
+Settled dead letters are left alone, unless you add --again. The exit code is 1
+if a retry fails.
 
 Examples:
   quorate dlq retry settlement 3 4
@@ -53,10 +54,14 @@ Examples:
         /// Retry all unsettled dead letters
         #[arg(long)]
         all: bool,
+        /// Retry these IDs even if they were retried or discarded before
+        #[arg(long, conflicts_with = "all")]
+        again: bool,
     },
     /// Settle dead letters without delivering their records
     #[command(after_help = "\
-A discarded dead letter cannot be retried. `dlq show` can still read it.
+`dlq show` can still read a discarded dead letter, and `dlq retry --again` can
+retry it.
 
 Examples:
   quorate dlq discard settlement 3 4

@@ -42,12 +42,15 @@ pub async fn run(command: DlqCommand, global: &GlobalArgs, output: &Output) -> R
         DlqCommand::Retry { all: true, .. } => {
             settled(Verb::Retry, within_timeout(global, "dlq retry", async { Ok(queue.retry_all().await) }).await?)
         }
+        DlqCommand::Retry { ids, again: true, .. } => {
+            settled(Verb::Retry, within_timeout(global, "dlq retry", queue.retry_again(&offsets(ids))).await?)
+        }
         DlqCommand::Retry { ids, .. } => {
             settled(Verb::Retry, within_timeout(global, "dlq retry", queue.retry(&offsets(ids))).await?)
         }
         DlqCommand::Discard { all: true, yes: false, .. } => {
             let count = plural(queue.unsettled().count(), "dead letter");
-            Err(CliError::usage(format!("--all would discard {count} for good; add --yes to confirm")))
+            Err(CliError::usage(format!("--all would discard {count}; add --yes to confirm")))
         }
         DlqCommand::Discard { all: true, .. } => {
             settled(Verb::Discard, within_timeout(global, "dlq discard", queue.discard_all()).await?)

@@ -262,6 +262,10 @@ fn bad_input_gets_a_typed_error_and_moves_nothing() {
         ("consume strict --group _dlq", 2, "not a valid group name"),
         ("consume absent --group strict", 1, "UNKNOWN_TOPIC"),
         ("consume strict --group strict --from 99", 1, "OFFSET_OUT_OF_RANGE"),
+        // Only one of the partitions has this offset, so the group is not even created.
+        ("consume strict --group partial --from 3", 1, "OFFSET_OUT_OF_RANGE"),
+        ("group describe partial", 1, "UNKNOWN_GROUP"),
+        ("topic create dlq/strict --partitions 3", 2, "one partition"),
         ("group describe a/b", 2, "not a valid group name"),
         ("group lag absent", 1, "UNKNOWN_GROUP"),
         ("group delete absent", 1, "UNKNOWN_GROUP"),
@@ -347,7 +351,7 @@ fn dead_letters_are_retried_for_their_group_only_or_discarded() {
     feed("produce dlq/poison", "foreign").ok();
     let partly = run("dlq retry poison --all --output json");
     assert_eq!((partly.code(), &partly.json()["settled"], &partly.json()["failed"]), (1, &json!(2), &json!(1)));
-    assert_fails(&run("dlq discard poison --all"), 2, "1 dead letter for good; add --yes");
+    assert_fails(&run("dlq discard poison --all"), 2, "1 dead letter; add --yes");
     assert_eq!(text("dlq discard poison --all --yes"), "Discarded 1 dead letter of poison: 5\n");
     assert_eq!(each(&json("dlq list poison --all")["dead_letters"], "settled"), Value::from(vec![true; 6]));
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_proto::groups::GroupName;
-use quorate_proto::ids::{ClusterId, PartitionNo, Ticket};
+use quorate_proto::ids::{ClusterId, Offset, PartitionNo, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
@@ -45,6 +45,8 @@ pub(super) struct Context {
     pub jitter: Jitter,
     /// At most one record per key may be outstanding.
     pub exclusive_keys: bool,
+    /// The record that is being delivered although it has been in flight at several crashes. There is at most one.
+    pub suspect: Option<(PartitionNo, Offset)>,
     pub effects: Vec<Effect>,
     requests: BTreeSet<RequestId>,
     last_number: u64,
@@ -62,6 +64,7 @@ impl Context {
             memory: Memory { limit, share: limit, ..Memory::default() },
             jitter: Jitter::new(seed),
             exclusive_keys: false,
+            suspect: None,
             effects: Vec::new(),
             requests: BTreeSet::new(),
             last_number: 0,

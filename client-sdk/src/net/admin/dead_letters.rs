@@ -172,6 +172,16 @@ impl DeadLetterQueue {
         Ok(SettleReport { settled, ..SettleReport::default() })
     }
 
+    /// Like [`Self::retry`], but also for dead letters that have been retried or discarded before.
+    ///
+    /// # Errors
+    /// `OFFSET_OUT_OF_RANGE` if an ID does not exist. Nothing is retried then.
+    pub async fn retry_again(&mut self, ids: &[Offset]) -> Result<SettleReport, Refusal> {
+        let (mut selected, settled) = self.select(ids)?;
+        settled.ranges().for_each(|range| selected.insert_range(range));
+        Ok(self.retry_set(selected).await)
+    }
+
     fn subject(&self, id: Offset) -> String {
         format!("group {}, dead letter {}", self.group, id.get())
     }

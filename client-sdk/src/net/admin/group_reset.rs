@@ -112,6 +112,9 @@ impl OffsetChange {
         let mut change = Self { partition, before: progress.offset, after, redelivered: 0, skipped: 0 };
         if let Some(after) = after {
             let mut unacked = progress.unacked();
+            // A reset keeps the requeued records below the new offset.
+            let kept = progress.requeued.iter().filter(|offset| **offset < after);
+            kept.for_each(|offset| unacked.remove_range(*offset..offset.next()));
             let lag = unacked.count();
             unacked.remove_range(Offset::ZERO..after);
             change.skipped = lag - unacked.count();
@@ -340,9 +343,9 @@ mod tests {
     }
 
     #[test]
-    fn the_effect_counts_requeued_records_but_not_deleted_ones() {
+    fn the_effect_counts_neither_requeued_nor_deleted_records_as_skipped() {
         let requeued = PartitionProgress { requeued: vec![Offset(3), Offset(20), Offset(61)], ..progress(50) };
-        assert_eq!(redelivered_and_skipped(&requeued, 50), (9, 1));
+        assert_eq!(redelivered_and_skipped(&requeued, 50), (9, 0));
         assert_eq!(redelivered_and_skipped(&progress(2), 15), (10, 5));
     }
 

@@ -59,7 +59,7 @@ impl OffsetsError {
             Self::NotYetKnown | Self::DeadLetterPending => (Reason::Busy, "retry after the given delay"),
             Self::NoOffset => (Reason::NoOffset, "choose a start position, or run `quorate group reset`"),
             Self::OutOfRange(..) => (Reason::OffsetOutOfRange, "use an offset within the log"),
-            Self::Limit(..) => (Reason::LimitExceeded, "acknowledge or dead-letter older records first"),
+            Self::Limit(..) => (Reason::LimitExceeded, "send less, or settle older records first"),
             Self::Invalid(_) => (Reason::InvalidArgument, "correct the request"),
             Self::Name(bad) => return Refusal { subject, ..bad.into() },
         };

@@ -76,8 +76,10 @@ impl GroupState {
         let restored = (directive.undoes.non_zero())
             .map(|undone| if undone == self.reset_epoch { &self.before_reset } else { &replaced })
             .filter(|progress| progress.offset() == directive.offset);
+        let mut progress = restored.cloned().unwrap_or_else(|| Progress::at(directive.offset));
+        progress.inherit_requeued(&replaced);
         *self = Self {
-            progress: restored.cloned().unwrap_or_else(|| Progress::at(directive.offset)),
+            progress,
             // Grants after the reset wait for it, so a higher epoch here was not issued by the directory.
             epoch: directive.reset_epoch,
             reset_epoch: directive.reset_epoch,

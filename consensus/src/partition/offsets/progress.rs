@@ -189,6 +189,14 @@ impl Progress {
         }
     }
 
+    /// Carries the requeued records over a reset. Their dead letters are settled, so nothing else remembers them.
+    pub(super) fn inherit_requeued(&mut self, replaced: &Self) {
+        for offset in &replaced.requeued {
+            // An error means that the group has no offset, or that the record is pending anyway or over the limit.
+            let _ = self.requeue(*offset);
+        }
+    }
+
     fn check_limits(&self) -> Result<(), OffsetsError> {
         let counts = [
             ("failed records with held-back keys", self.retries.len(), RETRIES_MAX),

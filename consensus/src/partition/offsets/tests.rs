@@ -271,6 +271,18 @@ fn an_undo_restores_all_progress_even_if_the_reset_never_arrived() {
 }
 
 #[test]
+fn a_reset_and_its_undo_keep_requeued_records() {
+    let mut f = Fixture::new();
+    f.commit(acks(5, [(0, 50)])).unwrap();
+    f.requeue(7).unwrap();
+    f.direct(&reset(8, Some(60), 0));
+    f.requeue(9).unwrap();
+    assert_eq!(f.progress().requeued, [7, 9]);
+    f.direct(&reset(9, Some(50), 8));
+    assert_eq!((f.progress().offset, f.progress().requeued), (Some(50), vec![7, 9]));
+}
+
+#[test]
 fn a_deleted_group_is_forgotten_and_holds_no_records() {
     let mut f = Fixture::new();
     f.commit(acks(5, [(0, 50)])).unwrap();

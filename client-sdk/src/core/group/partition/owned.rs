@@ -22,6 +22,8 @@ use crate::core::group::event::{GroupEvent, PartitionStatus, StallReason};
 use crate::core::leader_tracker::denies_access;
 use crate::core::start_at::StartAt;
 
+/// After repeated crashes, a record is delivered alone from this attempt on.
+const SUSPECT_ATTEMPT: u32 = 3;
 /// From this many unclean takeovers on, a record may be crashing its consumers.
 const SUSPICIOUS_TAKEOVERS: u32 = 2;
 /// A record that cannot be dead-lettered for lack of an entry in `Progress.retries` tries again after this time.
@@ -324,7 +326,12 @@ impl Partition {
     }
 
     fn count_first(&mut self, cx: &mut Context, mut unacked: Unacked, may_start: bool) {
-        if may_start {
+        // Suspects are delivered one at a time, so that only the one that crashes the process uses up its attempts.
+        let is_suspect = unacked.attempts + 1 >= cx.config.max_deliveries.min(SUSPECT_ATTEMPT);
+        if may_start && !(is_suspect && cx.suspect.is_some()) {
+            if is_suspect {
+                cx.suspect = Some((self.number(), unacked.record.offset));
+            }
             unacked.attempts += 1;
             unacked.is_counted = true;
             self.commits.count_first(cx.now, unacked.record.offset, unacked.attempts);
@@ -342,6 +349,7 @@ impl Partition {
             return Commit::Done(Ok(()));
         }
         let mut unacked = delivery.unacked;
+        cx.suspect.take_if(|suspect| *suspect == (self.number(), unacked.record.offset));
         let backoff = cx.config.retry_delay(unacked.attempts);
         let ticket = match outcome {
             Outcome::Ack => Some(self.ack(cx, &unacked)),
@@ -597,6 +605,7 @@ impl Partition {
     }
 
     fn free(&mut self, cx: &mut Context) {
+        cx.suspect.take_if(|(partition, _)| *partition == self.number());
         self.reader.evict(cx);
         self.window.clear(cx);
         self.dead_letters.clear(cx);

@@ -119,6 +119,22 @@ fn a_record_that_crashes_its_consumers_is_dead_lettered_and_no_other_is() {
 }
 
 #[test]
+fn slow_records_beside_a_crashing_one_are_not_dead_lettered() {
+    let mut rig = Rig::new(GroupConfig { max_deliveries: 5, ..config() }, &["ab", "cd"]);
+    for _ in 0..30 {
+        let deliveries = rig.take_all();
+        if deliveries.iter().any(|one| (one.record().partition, one.record().offset) == (P0, Offset(0))) {
+            rig.crash();
+        } else {
+            rig.ack_all(deliveries);
+        }
+    }
+    let letters: Vec<_> = rig.dead_letters.values().map(|letter| (letter.partition, letter.offset)).collect();
+    assert_eq!(letters, [(P0, Offset(0))]);
+    assert!(rig.partitions.iter().all(|partition| partition.progress.offset == Some(2)));
+}
+
+#[test]
 fn deliveries_that_are_counted_first_do_not_wait_for_acknowledgements() {
     let mut rig = Rig::new(config(), &[&"a".repeat(100)]);
     for _ in 0..2 {
