@@ -5,3 +5,4 @@ mod clients;
 mod fixture;
 mod rpcs;
 mod setup;
+mod tls;
