@@ -21,6 +21,7 @@ const OPTIONAL: &[&str] = &[
     "tls.key_file",
     "tls.ca_file",
     "jwt.jwks_file",
+    "initial_admin",
     "metrics_listen",
     "log_file",
     "drill_wall_clock_file",
