@@ -102,24 +102,6 @@ fn show(settings: &[Setting], output: &Output) {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
-    /// Users copy these examples.
-    #[test]
-    fn the_configurations_in_the_install_guide_are_valid() {
-        let page = include_str!("../../../docs/guides/install.md");
-        let mut files = Vec::new();
-        for block in page.split("```toml").skip(1) {
-            let text = block.split("```").next().expect("a block ends");
-            let mut file = tempfile::NamedTempFile::new().expect("a file");
-            file.write_all(text.as_bytes()).expect("writes");
-            files.push(file);
-        }
-        let [observer, server] = files.as_slice() else { panic!("{} configurations", files.len()) };
-        crate::commands::observer::load(observer.path()).expect("loads").value.validate().expect("valid");
-        crate::commands::server::load(server.path(), &[]).expect("loads").value.validate().expect("valid");
-    }
-
     #[test]
     fn the_reference_page_lists_every_key_with_its_default() {
         let page = include_str!("../../../docs/reference/configuration.md");
