@@ -11,7 +11,7 @@ use crate::common::{binary, quorate, CommandOutput};
 /// The cluster of the tests that inject no fault. Each uses its own names for users, topics and groups.
 pub fn shared() -> &'static Cluster {
     static CLUSTER: OnceLock<Cluster> = OnceLock::new();
-    let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("quorate-secure-{}", std::process::id()));
+    let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("quorate-secure");
     CLUSTER.get_or_init(|| Cluster::start_in(launch(), &directory).unwrap_or_else(|e| panic!("{e}")))
 }
 

@@ -130,16 +130,18 @@ impl LeaderClient {
     pub(crate) async fn leader(&mut self) -> Result<Leader, Refusal> {
         loop {
             self.refresh();
-            if self.is_missing() {
+            // In a secure cluster, a caller that has lost its last right gets routes without any topic or node.
+            let may_be_hidden = self.channels.security.is_tls() && self.routes.borrow().table.topics.is_empty();
+            if self.is_missing() || may_be_hidden {
                 match Arc::clone(&self.context).why_missing(Arc::clone(&self.topic)).await {
-                    Missing::Deleted => {
+                    Missing::Deleted if !may_be_hidden => {
                         let what = "the topic was deleted";
                         let action =
                             "see `quorate topic list`; a new topic with the same name does not contain the old records";
                         return Err(Refusal::new(Reason::UnknownTopic, what, self.subject(), action));
                     }
                     Missing::Denied(refusal) => return Err(refusal),
-                    Missing::Temporarily => {}
+                    Missing::Deleted | Missing::Temporarily => {}
                 }
             }
             let now = self.context.now();
