@@ -1,5 +1,7 @@
 //! The SDK's group consumer.
 
+#![allow(clippy::unwrap_used)] // A panic is how a test fails.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
