@@ -210,11 +210,13 @@ fn a_node_cannot_speak_for_the_replica_of_another() {
     cluster.publish(1, batch(0, 0, 1));
     let (leader, to, append) = cluster.wire.pop_front().expect("an append is in flight");
     let other_follower = if to == 2 { 3 } else { 2 };
+    cluster.dropped_groups.insert(GROUP);
     let mut log_grows = |from: u64| {
         let log_end = cluster.report(to).last_index;
         cluster.wire.clear();
         cluster.event(to, NodeEvent::Peer { from: NodeId(from), envelope: Box::new(append.clone()) });
-        cluster.wire.clear();
+        // A report covers only flushed entries.
+        cluster.settle();
         cluster.report(to).last_index > log_end
     };
     assert!(!log_grows(other_follower));

@@ -122,7 +122,9 @@ fn every_runbook_is_named_by_some_explanation() {
         .chain([Remark::connection_limit("node-1", 512)])
         .filter_map(|remark| remark.runbook)
         .collect();
-    for page in Runbook::ALL {
+    // The observers know neither lag nor certificates, so alerts on metrics lead to these two.
+    let of_metrics = [Runbook::GroupLagging, Runbook::Certificates];
+    for page in Runbook::ALL.into_iter().filter(|page| !of_metrics.contains(page)) {
         assert!(named.contains(&page) || of_them.contains(&page), "{page}");
     }
 }
