@@ -100,7 +100,11 @@ impl Stalls {
 fn record(pending: &EndedStall, directory: &Directory, (time, now): (LogTime, BootTime)) -> Option<Failover> {
     let partition = directory.partition(pending.group)?;
     let (node, term) = (pending.node.get(), pending.stall.term.get());
-    let duration_us = pending.until.micros_after(pending.since).unsigned_abs();
+    let at_us = time.0.saturating_sub(now.micros_after(pending.since));
+    // A paused leader ends its stall only when it wakes up. The outage has ended when its successor began to serve.
+    let replaced = directory.failovers().iter().filter(|r| r.group_id == pending.group.get() && r.new_term > term);
+    let own_end = at_us.saturating_add(pending.until.micros_after(pending.since));
+    let duration_us = u64::try_from(replaced.map(end).fold(own_end, i64::min) - at_us).ok()?;
     Some(Failover {
         topic: directory.topic(partition.topic)?.name.clone(),
         partition: partition.number.get(),
@@ -111,18 +115,20 @@ fn record(pending: &EndedStall, directory: &Directory, (time, now): (LogTime, Bo
         new_term: term,
         cause: pending.stall.cause.name().to_owned(),
         phases: vec![Phase { name: "stalled".to_owned(), duration_us }],
-        at_us: time.0.saturating_sub(now.micros_after(pending.since)),
+        at_us,
         withdrawn: true,
         stall: true,
         ..Failover::default()
     })
 }
 
+/// The cluster time at which an outage ended, in microseconds.
+fn end(record: &Failover) -> i64 {
+    record.at_us.saturating_add_unsigned(record.phases.iter().map(|phase| phase.duration_us).sum())
+}
+
 /// The part of a stall that lies outside the existing record that overlaps it most.
 fn uncovered(stall: &Failover, directory: &Directory) -> Duration {
-    let end = |record: &Failover| {
-        record.at_us.saturating_add_unsigned(record.phases.iter().map(|phase| phase.duration_us).sum())
-    };
     let others = directory.failovers().iter().filter(|r| r.group_id == stall.group_id && (r.stall || !r.withdrawn));
     let overlap = others.map(|other| end(other).min(end(stall)).saturating_sub(other.at_us.max(stall.at_us))).max();
     Duration::from_micros((end(stall) - stall.at_us - overlap.unwrap_or(0).max(0)).unsigned_abs())

@@ -56,3 +56,24 @@ fn a_failover_counts_from_the_start_of_the_old_leaders_stall() {
     let records = cluster.directory().failovers().iter().map(|record| (record.stall, seconds(record)));
     assert_eq!(records.collect::<Vec<_>>(), [(false, 4)]);
 }
+
+#[test]
+fn the_stall_of_a_paused_leader_ends_with_its_failover() {
+    let mut cluster = TestCluster::serving(1);
+    let (since, leader) = (cluster.now, led_by(&cluster, group()));
+    let mut report = cluster.nodes[&leader].reports[&group()].clone();
+    cluster.disconnect(leader, true);
+    cluster.exit_notice(leader, SECRET);
+    cluster.run(15 * SECOND);
+    let until = Some(cluster.now);
+    report.stall = Some(Stall { term: report.term, since, until, interrupted: true, cause: StallCause::Commit });
+    let node = cluster.nodes.get_mut(&leader).expect("known");
+    node.hello.incarnation = node.hello.incarnation.next();
+    cluster.connect(leader);
+    cluster.step();
+    cluster.nodes.get_mut(&leader).expect("known").reports.insert(group(), report);
+    cluster.send_heartbeat(leader);
+    cluster.run(5 * SECOND);
+    let records = cluster.directory().failovers().iter().map(|record| (record.stall, seconds(record)));
+    assert_eq!(records.collect::<Vec<_>>(), [(false, 0)]);
+}
