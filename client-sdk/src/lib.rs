@@ -46,4 +46,5 @@ pub use quorate_proto::batch::Codec;
 pub use quorate_proto::control::{Retention, RetentionChange};
 pub use quorate_proto::ids::{ClusterId, GroupEpoch, NodeId, Offset, PartitionNo, Term, TopicId};
 pub use quorate_proto::refusal::{Reason, Refusal};
+pub use quorate_proto::slot::Partitioner;
 pub use quorate_proto::time::LogTime;

@@ -12,7 +12,7 @@ use quorate_consensus::directory::{Directory, Route, Topic};
 use quorate_consensus::observer::ObserverCore;
 use quorate_proto::access::{AccessPolicy, Principal, Resource, Right};
 use quorate_proto::ids::{NodeId, TopicId};
-use quorate_proto::slot::{SLOT_COUNT, SLOT_HASH};
+use quorate_proto::slot::Partitioner;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 use tokio::sync::mpsc;
@@ -93,6 +93,7 @@ impl RouteTable {
                 name: node.registration.name.clone(),
                 address: node.registration.address.clone(),
                 state: state.into(),
+                kafka_address: node.registration.kafka_address.clone(),
             };
             (*id, route)
         };
@@ -156,28 +157,30 @@ impl RouteTable {
 fn topic_route(directory: &Directory, topic: &Topic) -> v1::TopicRoute {
     let partition = |(number, group): (usize, &quorate_proto::ids::GroupId)| {
         let Route { leader, epoch, handed_over } = directory.route_of(*group);
+        let replicas = directory.partition(*group).into_iter().flat_map(|partition| &partition.replicas);
         v1::PartitionRoute {
             partition: u32::try_from(number).unwrap_or(u32::MAX),
             group_id: group.get(),
             leader_node: leader.map_or(0, |node| node.get()),
             epoch: epoch.get(),
             handed_over,
+            replica_nodes: replicas.map(|(_, node)| node.get()).collect(),
         }
     };
+    let count = u32::try_from(topic.groups.len()).unwrap_or(u32::MAX);
     v1::TopicRoute {
         topic_id: Bytes::copy_from_slice(&topic.id.to_bytes()),
         name: topic.name.clone(),
-        hash: SLOT_HASH.to_owned(),
-        slot_count: u32::from(SLOT_COUNT),
-        slots: slot_runs(topic.groups.len()),
+        hash: topic.partitioner.hash_name().to_owned(),
+        slot_count: topic.partitioner.slot_count(count),
+        slots: slot_runs(topic.partitioner, count),
         partitions: topic.groups.iter().enumerate().map(partition).collect(),
     }
 }
 
 /// Divides the slots into one contiguous range per partition. The lengths differ by at most one.
-fn slot_runs(partitions: usize) -> Vec<v1::SlotRange> {
-    let partitions = u32::try_from(partitions).unwrap_or(u32::MAX);
-    let bound = |partition| quorate_proto::slot::first_slot(partition, partitions);
+fn slot_runs(partitioner: Partitioner, partitions: u32) -> Vec<v1::SlotRange> {
+    let bound = |partition| partitioner.first_slot(partition, partitions);
     (0..partitions)
         .map(|partition| {
             let (first, next) = (bound(partition), bound(partition + 1));
@@ -201,6 +204,8 @@ pub struct ClientInfo {
     pub protocol: u32,
     /// The client's ID.
     pub id: String,
+    /// The watcher is the Kafka listener of a data node, which is not listed as a client.
+    pub is_data_node: bool,
 }
 
 impl ClientInfo {
@@ -209,7 +214,7 @@ impl ClientInfo {
     pub fn from_request(request: &v1::WatchRoutesRequest) -> Self {
         let sanitize = |name: &str| name.chars().filter(|c| !c.is_control()).take(MAX_NAME_CHARS).collect();
         let (version, id) = (sanitize(&request.client_version), sanitize(&request.client_id));
-        Self { version, protocol: request.protocol_version, id }
+        Self { version, protocol: request.protocol_version, id, is_data_node: false }
     }
 }
 
@@ -218,6 +223,12 @@ struct Watcher {
     client: ClientInfo,
     filter: RouteFilter,
     queue: mpsc::Sender<v1::Routes>,
+}
+
+impl Watcher {
+    fn is_client(&self) -> bool {
+        !self.queue.is_closed() && !self.client.is_data_node
+    }
 }
 
 impl Watchers {
@@ -247,7 +258,7 @@ impl Watchers {
     #[must_use]
     pub fn clients(&self) -> Vec<v1::ClientsOfVersion> {
         let mut versions = BTreeMap::<(&str, u32), (u32, BTreeSet<&str>)>::new();
-        for Watcher { client, .. } in self.all.iter().filter(|watcher| !watcher.queue.is_closed()) {
+        for Watcher { client, .. } in self.all.iter().filter(|watcher| watcher.is_client()) {
             let (count, ids) = versions.entry((&client.version, client.protocol)).or_default();
             *count += 1;
             if !client.id.is_empty() && ids.len() < MAX_IDS_PER_VERSION {
@@ -311,14 +322,14 @@ mod tests {
     #[test]
     fn every_slot_belongs_to_exactly_one_partition() {
         for partitions in [1, 3, 7, 1_024] {
-            let runs = slot_runs(partitions);
+            let runs = slot_runs(Partitioner::Xxh3, partitions);
             let mut next = 0;
             for (i, run) in runs.iter().enumerate() {
                 assert_eq!((run.first, run.partition), (next, u32::try_from(i).expect("small")));
                 assert!(run.count > 0);
                 next += run.count;
             }
-            assert_eq!(next, u32::from(SLOT_COUNT));
+            assert_eq!(next, quorate_proto::slot::SLOT_COUNT);
         }
     }
 

@@ -80,6 +80,7 @@ fn hello(node: u64) -> Hello {
         disk: DiskId(u128::from(node)),
         address: format!("127.0.0.1:{node}"),
         peer_address: format!("127.0.0.1:{node}"),
+        kafka_address: String::new(),
         fault_domain: format!("rack-{node}"),
         lock: LockProof { boot_id: "b".to_owned(), dev: 1, ino: node },
         supervisor_hash: blake3::hash(SECRET.as_bytes()).to_hex().to_string(),

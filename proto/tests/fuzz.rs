@@ -52,7 +52,7 @@ fn record(random: &mut Random) -> Record {
             _ => Bytes::from(random.bytes(30).repeat(5)),
         },
         headers: (0..random.below(3))
-            .map(|i| Header { name: format!("h{i}"), value: Bytes::from(random.bytes(9)) })
+            .map(|i| Header { name: format!("h{i}"), value: Bytes::from(random.bytes(9)), is_null: false })
             .collect(),
         key_created_at: LogTime(random.below(1000) as i64),
         ..Record::default()

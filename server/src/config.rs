@@ -14,6 +14,7 @@ use quorate_host::tls::Identity;
 use quorate_proto::address::check_address;
 use quorate_proto::ids::{ClusterId, NodeId};
 use quorate_proto::limits::IN_MEMORY_KEY_WINDOWS;
+use quorate_proto::names::{TopicName, DEFAULT_NAMESPACE};
 use serde::{Deserialize, Serialize};
 
 use crate::error::ServerError;
@@ -91,6 +92,15 @@ pub struct ServerConfig {
     pub advertise: Option<String>,
     /// The host:port advertised to other nodes. Default: `peer_listen`.
     pub peer_advertise: Option<String>,
+    /// The ip:port on which to accept Kafka clients. Unset = none. Set it on all data nodes or on none.
+    pub kafka_listen: Option<SocketAddr>,
+    /// The host:port advertised to Kafka clients. Default: `kafka_listen`.
+    pub kafka_advertise: Option<String>,
+    /// The namespace whose topics Kafka clients see. It must be the same on all data nodes.
+    pub kafka_namespace: String,
+    /// How long an empty group of Kafka clients waits for more members before its first assignment, like Kafka's
+    /// `group.initial.rebalance.delay.ms`.
+    pub kafka_initial_rebalance_delay_ms: u64,
     /// The ip:port on which to serve Prometheus metrics. Unset = no metrics.
     pub metrics_listen: Option<SocketAddr>,
     /// What a leader does when it cannot renew its lease: `stop` serving, or continue with `read_index`.
@@ -194,6 +204,10 @@ impl Default for ServerConfig {
             peer_listen: SocketAddr::from(([127, 0, 0, 1], 7401)),
             advertise: None,
             peer_advertise: None,
+            kafka_listen: None,
+            kafka_advertise: None,
+            kafka_namespace: DEFAULT_NAMESPACE.to_owned(),
+            kafka_initial_rebalance_delay_ms: 3_000,
             metrics_listen: None,
             observer_loss: ObserverLossSetting::Stop,
             reads: ReadMode::ReadIndex,
@@ -264,25 +278,7 @@ impl ServerConfig {
         if self.observers.iter().any(|o| o.id == 0) {
             errors.push("each observer needs an id of at least 1".to_owned());
         }
-        let advertised = [("advertise", &self.advertise), ("peer_advertise", &self.peer_advertise)];
-        let advertised = advertised.into_iter().filter_map(|(name, address)| Some((name, address.as_ref()?)));
-        for (name, address) in advertised.chain(self.observers.iter().map(|o| ("observers.address", &o.address))) {
-            errors.extend(check_address(address).err().map(|fault| format!("{name} {fault}")));
-        }
-        let listeners = [("listen", self.listen), ("peer_listen", self.peer_listen)];
-        errors.extend(self.tls.validate(listeners, self.allow_plaintext));
-        for (name, address, advertised_as) in
-            [("advertise", self.listen, &self.advertise), ("peer_advertise", self.peer_listen, &self.peer_advertise)]
-        {
-            if address.ip().is_unspecified() && advertised_as.is_none() {
-                errors.push(format!(
-                    "clients and peers cannot connect to {address}: set {name} to this node's reachable host:port"
-                ));
-            }
-        }
-        if self.listen.port() != 0 && self.listen == self.peer_listen {
-            errors.push(format!("listen and peer_listen are both {}", self.listen));
-        }
+        errors.extend(self.address_errors());
         if self.connection_max_bytes < 4 << 20 {
             errors.push("connection_max_bytes must be at least 4 MiB (one batch)".to_owned());
         }
@@ -317,6 +313,36 @@ impl ServerConfig {
         }
     }
 
+    fn address_errors(&self) -> Vec<String> {
+        let mut listeners = vec![
+            ("listen", self.listen, "advertise", &self.advertise),
+            ("peer_listen", self.peer_listen, "peer_advertise", &self.peer_advertise),
+        ];
+        listeners.extend(self.kafka_listen.map(|at| ("kafka_listen", at, "kafka_advertise", &self.kafka_advertise)));
+        let advertised = listeners.iter().filter_map(|(_, _, name, address)| Some((*name, address.as_ref()?)));
+        let mut errors: Vec<String> = advertised
+            .chain(self.observers.iter().map(|o| ("observers.address", &o.address)))
+            .filter_map(|(name, address)| check_address(address).err().map(|fault| format!("{name} {fault}")))
+            .collect();
+        errors.extend(self.tls.validate(listeners.iter().map(|(name, at, ..)| (*name, *at)), self.allow_plaintext));
+        for (index, (listener, address, name, advertised_as)) in listeners.iter().enumerate() {
+            if address.ip().is_unspecified() && advertised_as.is_none() {
+                errors.push(format!(
+                    "clients and peers cannot connect to {address}: set {name} to this node's reachable host:port"
+                ));
+            }
+            let same = listeners[..index].iter().find(|(_, other, ..)| address.port() != 0 && other == address);
+            errors.extend(same.map(|(other, ..)| format!("{other} and {listener} are both {address}")));
+        }
+        if self.kafka_advertise.is_some() && self.kafka_listen.is_none() {
+            errors.push("kafka_advertise needs kafka_listen".to_owned());
+        }
+        if format!("{}/topic", self.kafka_namespace).parse::<TopicName>().is_err() {
+            errors.push(format!("kafka_namespace '{}' is not a valid namespace", self.kafka_namespace));
+        }
+        errors
+    }
+
     /// Creates the state for authenticating and authorizing clients, and loads the keys of `[jwt]`.
     ///
     /// # Errors
@@ -330,7 +356,8 @@ impl ServerConfig {
     /// # Errors
     /// A file is invalid, or the certificate does not belong to this node.
     pub fn load_tls(&self) -> Result<LoadedTls, ServerError> {
-        let advertised = [self.client_address(), self.peer_address()];
+        let mut advertised = vec![self.client_address(), self.peer_address()];
+        advertised.extend(self.kafka_address());
         self.tls.load(Identity::node(self.cluster(), self.node()), &advertised).map_err(ServerError::Config)
     }
 
@@ -438,6 +465,12 @@ impl ServerConfig {
     #[must_use]
     pub fn peer_address(&self) -> String {
         self.peer_advertise.clone().unwrap_or_else(|| self.peer_listen.to_string())
+    }
+
+    /// The host:port advertised to Kafka clients, if the node accepts them.
+    #[must_use]
+    pub fn kafka_address(&self) -> Option<String> {
+        self.kafka_listen.map(|listen| self.kafka_advertise.clone().unwrap_or_else(|| listen.to_string()))
     }
 
     /// This node's fault domain.

@@ -33,5 +33,5 @@ pub mod supervisor;
 
 pub use config::ServerConfig;
 pub use error::ServerError;
-pub use node::{check, run_node, CheckedDir, CheckedPartition};
+pub use node::{check, run_node, CheckedDir, CheckedPartition, KafkaListener};
 pub use supervisor::{run_supervisor, ChildCommand};

@@ -394,7 +394,7 @@ impl Cluster {
         let failed = |e: std::io::Error| Error::new(format!("cannot write the configuration of {name}: {e}"));
         let text = std::fs::read_to_string(self.files.config("node-3")).map_err(failed)?;
         let mut text = text.replace("node-3", &name).replace("node_id = 3", &format!("node_id = {id}"));
-        for address in [PortLayout::node, PortLayout::node_peer, PortLayout::node_metrics] {
+        for address in [PortLayout::node, PortLayout::node_peer, PortLayout::node_metrics, PortLayout::node_kafka] {
             text = text.replace(&address(ports, 3).to_string(), &address(ports, id).to_string());
         }
         std::fs::write(self.files.config(&name), text).map_err(failed)?;

@@ -17,7 +17,10 @@ pub const NODES: u64 = 3;
 pub const DEFAULT_BASE_PORT: u16 = 7300;
 
 /// The number of consecutive ports that a cluster reserves.
-pub const PORT_COUNT: u16 = 60;
+pub const PORT_COUNT: u16 = 70;
+
+/// The first Kafka port of a cluster with the default base port.
+const DEFAULT_KAFKA_PORT: u16 = 9092;
 
 /// Where the processes of one cluster listen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,15 +52,27 @@ pub struct PortLayout {
     pub base: u16,
     /// Selects the IP addresses.
     pub hosts: Hosts,
+    /// The Kafka port of node 1. The other nodes have the following ones.
+    pub kafka: u16,
 }
 
 impl Default for PortLayout {
     fn default() -> Self {
-        Self { base: DEFAULT_BASE_PORT, hosts: Hosts::Loopback }
+        Self::new(DEFAULT_BASE_PORT, Hosts::Loopback)
     }
 }
 
 impl PortLayout {
+    /// The Kafka ports are the usual ones with the default `base`, and otherwise part of the block.
+    #[must_use]
+    pub fn new(base: u16, hosts: Hosts) -> Self {
+        Self {
+            base,
+            hosts,
+            kafka: if base == DEFAULT_BASE_PORT { DEFAULT_KAFKA_PORT } else { base.saturating_add(61) },
+        }
+    }
+
     fn at(self, kind: u16, node: u64) -> SocketAddr {
         let address = match (self.hosts, kind) {
             (Hosts::Loopback, _) => Ipv4Addr::LOCALHOST,
@@ -86,6 +101,18 @@ impl PortLayout {
         self.at(5, id)
     }
 
+    /// A data node's address for Kafka clients.
+    #[must_use]
+    pub fn node_kafka(self, id: u64) -> SocketAddr {
+        SocketAddr::new(self.node(id).ip(), self.kafka + (self.node(id).port() - self.node(1).port()))
+    }
+
+    /// The value of `bootstrap.servers` for Kafka clients.
+    #[must_use]
+    pub fn bootstrap_servers(self) -> String {
+        (1..=NODES).map(|id| self.node_kafka(id).to_string()).collect::<Vec<_>>().join(",")
+    }
+
     /// An observer's address for clients and data nodes.
     #[must_use]
     pub fn observer(self, id: u64) -> SocketAddr {
@@ -112,6 +139,7 @@ impl PortLayout {
             all.push((self.node(id), format!("node-{id}")));
             all.push((self.node_peer(id), format!("node-{id}, peer port")));
             all.push((self.node_metrics(id), format!("node-{id}, metrics")));
+            all.push((self.node_kafka(id), format!("node-{id}, Kafka port")));
             all.push((self.observer(id), format!("observer-{id}")));
             all.push((self.observer_peer(id), format!("observer-{id}, peer port")));
             all.push((self.observer_metrics(id), format!("observer-{id}, metrics")));
@@ -158,7 +186,7 @@ impl ReservedPorts {
             if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
                 continue;
             }
-            let ports = PortLayout { base, hosts: Hosts::Loopback };
+            let ports = PortLayout::new(base, Hosts::Loopback);
             if ports.in_use().is_empty() {
                 return Ok(Self { ports, _lock: lock });
             }
@@ -262,15 +290,15 @@ mod tests {
 
     #[test]
     fn all_ports_differ_and_lie_within_the_block() {
-        let ports = PortLayout { base: 20_000, hosts: Hosts::Loopback };
+        let ports = PortLayout::new(20_000, Hosts::Loopback);
         let all: BTreeSet<u16> = ports.all().iter().map(|(address, _)| address.port()).collect();
-        assert_eq!(all.len(), 18);
+        assert_eq!(all.len(), 21);
         assert!(all.iter().all(|port| (20_000..20_000 + PORT_COUNT).contains(port)));
     }
 
     #[test]
     fn with_namespaces_data_nodes_have_separate_addresses_and_observers_share_one() {
-        let ports = PortLayout { base: 20_000, hosts: Hosts::Namespaces };
+        let ports = PortLayout::new(20_000, Hosts::Namespaces);
         assert_eq!(ports.node(1).ip(), ports.node_peer(1).ip());
         assert_ne!(ports.node(1).ip(), ports.node(2).ip());
         assert_eq!(ports.observer(1).ip(), ports.observer_peer(3).ip());

@@ -19,6 +19,8 @@ pub const OPTIONAL: &[&str] = &[
     "wal_dir",
     "advertise",
     "peer_advertise",
+    "kafka_listen",
+    "kafka_advertise",
     "metrics_listen",
     "log_file",
 ];
@@ -27,7 +29,7 @@ pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
     let flags = flags(&args.set)?;
     let config = effective(args.config.as_deref(), &flags).map_err(config_error)?.value;
     let result = if args.node_process {
-        run_node(config).map(|()| 0)
+        run_node(config, quorate_kafka::serve).map(|()| 0)
     } else {
         let child = child(args).map_err(|e| CliError::error(format!("cannot locate this binary: {e}")))?;
         run_supervisor(&config, &child)

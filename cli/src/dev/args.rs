@@ -19,9 +19,12 @@ pub struct DevArgs {
     /// Directory for all data and logs; created if it is missing
     #[arg(long, default_value = "quorate-data")]
     pub data: PathBuf,
-    /// First of the 60 ports that the cluster uses
+    /// First of the 70 ports that the cluster uses
     #[arg(long, default_value_t = quorate_chaos::cluster::layout::DEFAULT_BASE_PORT)]
     pub port_base: u16,
+    /// First of the three Kafka ports [default: 9092, or 61 above another --port-base]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1_024..=65_000))]
+    pub kafka_port: Option<u16>,
     /// Use TLS, authentication and ACLs, as a production cluster does
     #[arg(long)]
     pub secure: bool,

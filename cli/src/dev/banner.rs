@@ -1,5 +1,6 @@
 //! The banner of `quorate dev`: a diagram of the cluster, and commands to try.
 
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_chaos::cluster::layout::{PortLayout, NODES};
@@ -7,6 +8,7 @@ use serde_json::json;
 
 use super::ready::{ClusterState, PARTITIONS, TOPIC};
 use super::setup::Setup;
+use crate::provision::{CA_CERT, CERT, KEY};
 use crate::support::output::Output;
 
 pub fn show(setup: &Setup, state: &ClusterState, elapsed: Duration, output: &Output) {
@@ -15,6 +17,7 @@ pub fn show(setup: &Setup, state: &ClusterState, elapsed: Duration, output: &Out
             "schema": "quorate.dev.v1",
             "data": setup.display_path,
             "observers": setup.ports.observers(),
+            "kafka": setup.ports.bootstrap_servers(),
             "profile": setup.profile(),
             "topic": TOPIC,
             "started_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
@@ -69,6 +72,7 @@ fn diagram(setup: &Setup, state: &ClusterState, elapsed: Duration) -> Vec<String
         row(&|_| "    |".to_owned()),
         row(&|id| format!("node-{id}")),
         row(&|id| ports.node(id).to_string()),
+        row(&|id| format!("Kafka port {}", ports.node_kafka(id).port())),
         row(&led),
         String::new(),
         format!("   * observer leader.   Data and logs: {}", setup.display_path.display()),
@@ -82,7 +86,7 @@ fn commands(program: &str, setup: &Setup, state: &ClusterState) -> Vec<String> {
         lines.push("  # connect as the user `admin`, by its certificate".to_owned());
         lines.push(format!("  export QUORATE_PROFILE={}", profile.display()));
         lines.push(format!("  {program} whoami"));
-    } else if setup.ports != PortLayout::default() {
+    } else if setup.ports.observers() != PortLayout::default().observers() {
         lines.push(format!("  export QUORATE_OBSERVERS={}", setup.ports.observers().join(",")));
         lines.push(String::new());
     }
@@ -92,6 +96,8 @@ fn commands(program: &str, setup: &Setup, state: &ClusterState) -> Vec<String> {
     lines.push("      --key-field 3 --idempotency-field '{3}:{line}' --rate 200".to_owned());
     lines.push("  # read them back".to_owned());
     lines.push(format!("  {program} consume {TOPIC} --from earliest --count 999"));
+    lines.push("  # or with any Kafka client".to_owned());
+    lines.extend(kcat(setup));
     if let Some((name, pid, partition)) = leader(state) {
         lines.push(format!("  # kill the leader of {TOPIC}/{partition} ({name}) while you publish"));
         lines.push(format!("  kill -9 {pid}"));
@@ -106,6 +112,20 @@ fn commands(program: &str, setup: &Setup, state: &ClusterState) -> Vec<String> {
     lines.push(String::new());
     lines.push("Ctrl-C stops the cluster. The data is kept for the next start.".to_owned());
     lines
+}
+
+fn kcat(setup: &Setup) -> Vec<String> {
+    let command = format!("  kcat -b {} -C -t {TOPIC} -e", setup.ports.node_kafka(1));
+    let Some(folder) = setup.profile().and_then(|profile| profile.parent().map(Path::to_owned)) else {
+        return vec![command];
+    };
+    let option = |name: &str, file: &str| format!("      -X ssl.{name}.location={}", folder.join(file).display());
+    vec![
+        format!("{command} -X security.protocol=ssl \\"),
+        option("ca", CA_CERT) + " \\",
+        option("certificate", CERT) + " \\",
+        option("key", KEY),
+    ]
 }
 
 /// The node name, process ID and partition number of one leader.

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, Write};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -45,7 +46,8 @@ impl Setup {
         let marker = read_marker(&files, &display_path)?;
         let lock = take_lock(&files, &display_path)?;
         let hosts = if args.hosts.is_empty() { Hosts::Loopback } else { Hosts::Namespaces };
-        let ports = PortLayout { base: args.port_base, hosts };
+        let ports = PortLayout::new(args.port_base, hosts);
+        let ports = PortLayout { kafka: args.kafka_port.unwrap_or(ports.kafka), ..ports };
         check_ports(ports)?;
         if marker.is_some() && files.is_secure() != args.secure {
             let (was, fix) = if args.secure { ("without", "leave it out") } else { ("with", "add it") };
@@ -170,11 +172,19 @@ fn check_ports(ports: PortLayout) -> Result<(), CliError> {
     }
     let started = Instant::now();
     loop {
-        let taken =
-            ports.all().into_iter().find_map(|(address, what)| quorate_host::listen::bind(&what, address).err());
-        let Some(error) = taken else { return Ok(()) };
+        // Keep the sockets until all are bound, so that a Kafka port that is also one of the others is noticed.
+        let bind = |(address, what): (SocketAddr, String)| {
+            quorate_host::listen::bind(&what, address).map_err(|e| (address, e))
+        };
+        let Err((address, error)) = ports.all().into_iter().map(bind).collect::<Result<Vec<_>, _>>() else {
+            return Ok(());
+        };
         if started.elapsed() > PORT_RELEASE_TIMEOUT {
-            return Err(CliError::error(format!("{error} with --port-base")));
+            let is_kafka = (1..=NODES).any(|id| ports.node_kafka(id) == address);
+            return Err(CliError::error(format!(
+                "{error} with {}",
+                if is_kafka { "--kafka-port" } else { "--port-base" }
+            )));
         }
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -217,11 +227,13 @@ fn node_config(files: &FileLayout, ports: PortLayout, cluster: ClusterId, id: u6
     format!(
         "{HEADER}cluster_id = \"{cluster}\"\nnode_id = {id}\nname = \"{name}\"\nfault_domain = \"{name}\"\n\
          data_dir = {}\nwal_size = \"{wal_size}\"\nlisten = \"{}\"\npeer_listen = \"{}\"\nmetrics_listen = \"{}\"\n\
+         kafka_listen = \"{}\"\nkafka_initial_rebalance_delay_ms = 0\n\
          log_file = {}\n{}{DISK_THRESHOLDS}observers = [\n{}]\n",
         quoted(&files.data(&name)),
         ports.node(id),
         ports.node_peer(id),
         ports.node_metrics(id),
+        ports.node_kafka(id),
         quoted(&files.log(&name)),
         plaintext(ports),
         observers.concat(),
@@ -259,6 +271,7 @@ mod tests {
         DevArgs {
             data: data.to_path_buf(),
             port_base: base,
+            kafka_port: None,
             restart_observers: crate::dev::args::RestartDelay(None),
             wal_size: "dev".to_owned(),
             hosts: Vec::new(),

@@ -14,6 +14,8 @@ use super::ADMIN;
 /// A process's peer port and metrics port are this much above its client port.
 const PEER_PORT_OFFSET: u16 = 100;
 const METRICS_PORT_OFFSET: u16 = 2_000;
+/// So is a data node's Kafka port, which makes it 9092 by default.
+const KAFKA_PORT_OFFSET: u16 = 1_791;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -123,14 +125,21 @@ impl Host {
         }
     }
 
-    fn ports(&self) -> [(String, u16); 3] {
-        [0, PEER_PORT_OFFSET, METRICS_PORT_OFFSET].map(|offset| (self.name.clone(), self.port + offset))
+    fn ports(&self) -> Vec<(String, u16)> {
+        let kafka = (self.role == Role::Node).then_some(KAFKA_PORT_OFFSET);
+        let offsets = [0, PEER_PORT_OFFSET, METRICS_PORT_OFFSET].into_iter().chain(kafka);
+        offsets.map(|offset| (self.name.clone(), self.port + offset)).collect()
     }
 
-    /// The keys that both roles have. A host with a DNS name listens on all its IPv4 addresses.
-    fn common_config(&self, cluster: ClusterId, data_dir: &Path) -> String {
+    /// A host with a DNS name listens on all its IPv4 addresses.
+    fn listen_at(&self, offset: u16) -> SocketAddr {
         let unnamed = if self.name == "localhost" { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
-        let listen = |offset| SocketAddr::new(self.name.parse().unwrap_or(IpAddr::V4(unnamed)), self.port + offset);
+        SocketAddr::new(self.name.parse().unwrap_or(IpAddr::V4(unnamed)), self.port + offset)
+    }
+
+    /// The keys that both roles have.
+    fn common_config(&self, cluster: ClusterId, data_dir: &Path) -> String {
+        let listen = |offset| self.listen_at(offset);
         let (id, name) = (self.id, self.role.name(self.id));
         format!(
             "# `quorate config show {} --config FILE` lists all settings.\n\
@@ -155,7 +164,7 @@ pub fn assign_ports(observers: &[HostArg], nodes: &[HostArg]) -> Result<Vec<Host
                 if arg.port.is_some() {
                     return Err(format!(
                         "{} overlaps another process; each also uses its port + {PEER_PORT_OFFSET} and + \
-                         {METRICS_PORT_OFFSET}",
+                         {METRICS_PORT_OFFSET}, and a data node + {KAFKA_PORT_OFFSET}",
                         host.address()
                     ));
                 }
@@ -183,6 +192,9 @@ pub fn server_config(host: &Host, cluster: ClusterId, observers: &[String], data
     let mut text = host.common_config(cluster, data_dir);
     let _ = writeln!(text, "advertise = \"{}\"", host.address());
     let _ = writeln!(text, "peer_advertise = \"{}\"", host.address_at(PEER_PORT_OFFSET));
+    text.push_str("# If no application uses the Kafka protocol, remove these two lines on all data nodes.\n");
+    let _ = writeln!(text, "kafka_listen = \"{}\"", host.listen_at(KAFKA_PORT_OFFSET));
+    let _ = writeln!(text, "kafka_advertise = \"{}\"", host.address_at(KAFKA_PORT_OFFSET));
     text.push_str("# The replicas of a partition go to three different fault domains.\n");
     let _ = writeln!(text, "fault_domain = \"{}\"\nobservers = [", host.fault_domain());
     for (id, address) in (1..).zip(observers) {

@@ -16,6 +16,7 @@ mod end_to_end;
 mod examples;
 mod groups;
 mod idempotency;
+mod kafka;
 mod metrics;
 mod observer_recovery;
 mod python;

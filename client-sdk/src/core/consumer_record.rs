@@ -20,8 +20,10 @@ pub struct ConsumerRecord {
     pub key: Option<Bytes>,
     /// Record value.
     pub value: Bytes,
-    /// Headers, in the order in which the producer added them.
-    pub headers: Vec<(String, Bytes)>,
+    /// The value is null rather than empty, as in a Kafka tombstone.
+    pub value_is_null: bool,
+    /// Headers, in the order in which the producer added them. A value of `None` is null.
+    pub headers: Vec<(String, Option<Bytes>)>,
     /// Idempotency key.
     pub idempotency_key: Option<Bytes>,
     /// The producer's timestamp, like Kafka's `CreateTime`.
@@ -44,11 +46,15 @@ impl ConsumerRecord {
         Self {
             key: self.key.as_ref().map(own),
             value: own(&self.value),
-            headers: self.headers.iter().map(|(name, value)| (name.clone(), own(value))).collect(),
+            headers: self.headers.iter().map(|(name, value)| (name.clone(), value.as_ref().map(own))).collect(),
             idempotency_key: self.idempotency_key.as_ref().map(own),
             ..self.clone()
         }
     }
+}
+
+pub(crate) fn header_pair(header: quorate_proto::v1::Header) -> (String, Option<Bytes>) {
+    (header.name, (!header.is_null).then_some(header.value))
 }
 
 /// Read position within a fetched chunk.
@@ -88,7 +94,8 @@ impl Iterator for ChunkCursor {
                         offset,
                         key: record.key,
                         value: record.value,
-                        headers: record.headers.into_iter().map(|header| (header.name, header.value)).collect(),
+                        value_is_null: record.value_is_null,
+                        headers: record.headers.into_iter().map(header_pair).collect(),
                         idempotency_key: record.idempotency_key,
                         timestamp: LogTime(record.timestamp.0),
                         key_created_at: Some(record.key_created_at).filter(|at| *at != LogTime::ZERO),

@@ -30,6 +30,12 @@ impl Record {
         Self { content, priority: Priority::Normal }
     }
 
+    /// Creates a record whose value is null, which Kafka clients distinguish from empty.
+    #[must_use]
+    pub fn null() -> Self {
+        Self { content: batch::Record { value_is_null: true, ..batch::Record::default() }, priority: Priority::Normal }
+    }
+
     /// Sets the record key (at most 64 KiB). Records with the same key go to the same partition and stay in order.
     #[must_use]
     pub fn key(mut self, key: impl Into<Bytes>) -> Self {
@@ -67,8 +73,15 @@ impl Record {
     /// Adds a header. Headers are not part of the payload hash that distinguishes a duplicate from a key conflict.
     #[must_use]
     pub fn header(mut self, name: impl Into<String>, value: impl Into<Bytes>) -> Self {
-        let header = quorate_proto::v1::Header { name: name.into(), value: value.into() };
+        let header = quorate_proto::v1::Header { name: name.into(), value: value.into(), is_null: false };
         self.content.headers.push(header);
+        self
+    }
+
+    /// Adds a header whose value is null.
+    #[must_use]
+    pub fn null_header(mut self, name: impl Into<String>) -> Self {
+        self.content.headers.push(quorate_proto::v1::Header { name: name.into(), value: Bytes::new(), is_null: true });
         self
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_proto::ids::{ClusterId, DirectoryVersion, GroupId, NodeId, PartitionNo, Term, TopicId};
-use quorate_proto::slot::{slot_of_record, SLOT_COUNT, SLOT_HASH};
+use quorate_proto::slot::{Partitioner, SLOT_COUNT};
 use quorate_proto::v1;
 
 /// Route to one partition.
@@ -27,6 +27,7 @@ pub struct TopicRoutes {
     pub id: TopicId,
     /// Full name, as `namespace/name`.
     pub name: Arc<str>,
+    partitioner: Partitioner,
     /// Partition of each slot.
     slots: Vec<PartitionNo>,
     /// Partitions by number.
@@ -38,20 +39,20 @@ impl TopicRoutes {
     #[must_use]
     pub fn round_robin(id: TopicId, name: &str, partitions: BTreeMap<PartitionNo, PartitionRoute>) -> Self {
         let numbers: Vec<PartitionNo> = partitions.keys().copied().collect();
-        let slots = numbers.iter().copied().cycle().take(usize::from(SLOT_COUNT)).collect();
-        Self { id, name: name.into(), slots, partitions }
+        let slots = numbers.iter().copied().cycle().take(SLOT_COUNT as usize).collect();
+        Self { id, name: name.into(), partitioner: Partitioner::Xxh3, slots, partitions }
     }
 
     /// Decodes a topic route. The error describes what is invalid or unsupported.
     fn from_wire(route: &v1::TopicRoute) -> Result<Self, String> {
         let name = &route.name;
         let id = TopicId::from_slice(&route.topic_id).ok_or_else(|| format!("topic {name}: its id is not 16 bytes"))?;
-        if route.hash != SLOT_HASH || route.slot_count != u32::from(SLOT_COUNT) {
-            return Err(format!("topic {name}: unknown key hash {} over {} slots", route.hash, route.slot_count));
-        }
+        let partitioner = Partitioner::from_hash_name(&route.hash)
+            .filter(|known| route.slot_count == known.slot_count(route.partitions.len() as u32))
+            .ok_or_else(|| format!("topic {name}: unknown key hash {} over {} slots", route.hash, route.slot_count))?;
         let partitions: BTreeMap<PartitionNo, PartitionRoute> =
             route.partitions.iter().map(|p| (PartitionNo(p.partition), PartitionRoute::from(p))).collect();
-        let mut slots = vec![None; usize::from(SLOT_COUNT)];
+        let mut slots = vec![None; route.slot_count as usize];
         for run in &route.slots {
             let (first, count) = (run.first as usize, run.count as usize);
             let range = slots.get_mut(first..first.saturating_add(count));
@@ -64,14 +65,14 @@ impl TopicRoutes {
         if let Some(lost) = slots.iter().find(|p| !partitions.contains_key(p)) {
             return Err(format!("topic {name}: slots belong to {lost}, which has no route"));
         }
-        Ok(Self { id, name: name.as_str().into(), slots, partitions })
+        Ok(Self { id, name: name.as_str().into(), partitioner, slots, partitions })
     }
 
     /// Returns the partition for a record, by its record key or else its idempotency key. `None` if it has neither.
     #[must_use]
     pub fn partition_of(&self, key: Option<&[u8]>, idempotency_key: Option<&[u8]>) -> Option<PartitionNo> {
-        let slot = slot_of_record(key, idempotency_key)?;
-        self.slots.get(usize::from(slot.0)).copied()
+        let slot = self.partitioner.slot_of(key, idempotency_key, self.slots.len() as u32)?;
+        self.slots.get(slot as usize).copied()
     }
 }
 
@@ -182,10 +183,11 @@ mod tests {
         v1::TopicRoute {
             topic_id: TopicId(9).to_bytes().to_vec().into(),
             name: "default/orders".into(),
-            hash: SLOT_HASH.into(),
-            slot_count: u32::from(SLOT_COUNT),
-            slots: vec![v1::SlotRange { first: 0, count: u32::from(SLOT_COUNT), partition: 0 }],
+            hash: Partitioner::Xxh3.hash_name().into(),
+            slot_count: SLOT_COUNT,
+            slots: vec![v1::SlotRange { first: 0, count: SLOT_COUNT, partition: 0 }],
             partitions: vec![v1::PartitionRoute {
+                replica_nodes: Vec::new(),
                 partition: 0,
                 group_id: 2,
                 leader_node: leader,

@@ -45,6 +45,7 @@ fn key_of(topic: u128, partition: u32, offset: u64, idempotency_key: Option<&'st
         offset: Offset(offset),
         key: None,
         value: "pay 100".into(),
+        value_is_null: false,
         headers: Vec::new(),
         idempotency_key: idempotency_key.map(Into::into),
         timestamp: LogTime(0),

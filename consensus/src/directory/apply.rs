@@ -8,6 +8,7 @@ use quorate_proto::ids::{
     TaskId, Term, TopicId,
 };
 use quorate_proto::refusal::Refusal;
+use quorate_proto::slot::Partitioner;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover, Reason};
 
@@ -100,8 +101,8 @@ impl Directory {
         let result = match kind {
             CommandKind::Bootstrap(cluster) => self.bootstrap(cluster, at),
             CommandKind::Register(hello) => self.register::<P>(*hello),
-            CommandKind::CreateTopic { name, topic, partitions, retention } => {
-                self.create_topic(at, operation, (name, topic), &partitions, retention)
+            CommandKind::CreateTopic { name, topic, partitions, retention, partitioner } => {
+                self.create_topic(at, operation, (name, topic), &partitions, retention, partitioner)
             }
             CommandKind::Topic(command) => self.topic_command(at, operation, command, &mut record.effect),
             CommandKind::ConsumerGroup(command) => self.group_command::<P>(operation, command, &mut record),
@@ -263,6 +264,7 @@ impl Directory {
         (name, id): (String, TopicId),
         partitions: &[Placement],
         retention: Retention,
+        partitioner: Partitioner,
     ) -> ApplyResult {
         if let Some(known) = self.topic_by_name(&name) {
             if self.has_applied_operation(operation) {
@@ -294,7 +296,7 @@ impl Directory {
             self.partitions.insert(group, new_partition(group, id, PartitionNo(number), replicas.to_vec()));
         }
         self.topic_ids.insert(name.clone(), id);
-        self.topics.insert(id, Topic { id, name, groups, created: at, retention, deleted: None });
+        self.topics.insert(id, Topic { id, name, groups, created: at, retention, partitioner, deleted: None });
         self.operations.insert(operation);
         self.bump_topology();
         Ok(Applied::TopicCreated(id))

@@ -10,6 +10,7 @@ use quorate_proto::ids::{
     TaskId, Term, TopicId,
 };
 use quorate_proto::internal as wire;
+use quorate_proto::slot::Partitioner;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover};
 
@@ -77,6 +78,8 @@ pub enum CommandKind {
         partitions: Vec<Placement>,
         /// The topic's retention.
         retention: Retention,
+        /// How it maps keys to partitions.
+        partitioner: Partitioner,
     },
     /// Alters, deletes or restores a topic.
     Topic(TopicCommand),
@@ -215,9 +218,10 @@ impl DirectoryCommand {
         let kind = match &self.kind {
             CommandKind::Bootstrap(cluster) => Kind::Bootstrap(wire::Bootstrap { cluster_id: cluster.to_string() }),
             CommandKind::Register(hello) => Kind::Register(registration_to_wire(hello)),
-            CommandKind::CreateTopic { name, topic, partitions, retention } => {
+            CommandKind::CreateTopic { name, topic, partitions, retention, partitioner } => {
                 Kind::CreateTopic(wire::CreateTopicCommand {
                     settings: Some((*retention).into()),
+                    partitioner: (*partitioner).into(),
                     name: name.clone(),
                     topic_id: Bytes::copy_from_slice(&topic.to_bytes()),
                     partitions: u32::try_from(partitions.len()).unwrap_or(u32::MAX),
@@ -323,6 +327,7 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
                 return Err(ConvertError::new("CreateTopicCommand", "nodes", "not three per partition").into());
             }
             CommandKind::CreateTopic {
+                partitioner: raw.partitioner(),
                 name: raw.name,
                 topic: required_field(TopicId::from_slice(&raw.topic_id), "CreateTopicCommand", "topic_id")?,
                 partitions: placements.to_vec(),
@@ -411,6 +416,7 @@ pub(super) fn registration_to_wire(hello: &Hello) -> wire::RegisterNode {
         disk_id: hello.disk.to_string(),
         address: hello.address.clone(),
         peer_address: hello.peer_address.clone(),
+        kafka_address: hello.kafka_address.clone(),
         fault_domain: hello.fault_domain.clone(),
         boot_id: hello.lock.boot_id.clone(),
         lock_dev: hello.lock.dev,
@@ -435,6 +441,7 @@ pub(super) fn registration_from_wire(raw: wire::RegisterNode) -> Result<Hello, C
         disk: required_field(DiskId::from_hex(&raw.disk_id), "RegisterNode", "disk_id")?,
         address: raw.address,
         peer_address: raw.peer_address,
+        kafka_address: raw.kafka_address,
         fault_domain: raw.fault_domain,
         lock: LockProof { boot_id: raw.boot_id, dev: raw.lock_dev, ino: raw.lock_ino },
         supervisor_hash: raw.supervisor_hash,

@@ -306,6 +306,7 @@ impl Directory {
                 topic_id: p.topic,
                 partition: p.number,
                 partition_count: topic.map_or(0, |t| t.groups.len() as u32),
+                partitioner: topic.map(|t| t.partitioner).unwrap_or_default(),
                 members: p.all_replicas().collect(),
                 config_version: p.config_version,
                 change: p.change,

@@ -7,6 +7,7 @@ use quorate_proto::control::{Hello, LeadershipEnd, MembershipChange, Permit, Ret
 use quorate_proto::ids::{
     ConfigVersion, GroupId, Incarnation, NodeId, PartitionNo, PermitEpoch, ReplicaId, Term, TopicId,
 };
+use quorate_proto::slot::Partitioner;
 use quorate_proto::time::LogTime;
 
 use super::command::Lease;
@@ -61,6 +62,8 @@ pub struct Topic {
     pub created: LogTime,
     /// The topic's retention.
     pub retention: Retention,
+    /// How it maps keys to partitions.
+    pub partitioner: Partitioner,
     /// Set while it is deleted and can be restored.
     pub deleted: Option<Deletion>,
 }

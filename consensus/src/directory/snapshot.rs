@@ -56,6 +56,7 @@ impl Directory {
             groups: t.groups.iter().map(|g| g.get()).collect(),
             created_at_us: t.created.0,
             settings: Some(t.retention.into()),
+            partitioner: t.partitioner.into(),
             deleted_at_us: t.deleted.map_or(0, |deleted| deleted.at.0),
             deleted_left_ms: t.deleted.map_or(0, |deleted| millis(deleted.remaining)),
         };
@@ -159,6 +160,7 @@ impl Directory {
 fn topic_from_wire(raw: wire::TopicRecord) -> Result<Topic, SnapshotDecodeError> {
     let deleted = Deletion { at: LogTime(raw.deleted_at_us), remaining: Duration::from_millis(raw.deleted_left_ms) };
     Ok(Topic {
+        partitioner: raw.partitioner(),
         id: TopicId::from_slice(&raw.topic_id).ok_or_else(|| invalid_record("topic id"))?,
         name: raw.name,
         groups: raw.groups.into_iter().map(GroupId).collect(),

@@ -30,6 +30,7 @@ pub fn encode_assignment(assignment: &Assignment) -> Bytes {
         topic_id: Bytes::copy_from_slice(&assignment.topic_id.to_bytes()),
         partition: assignment.partition.get(),
         partition_count: assignment.partition_count,
+        partitioner: assignment.partitioner.into(),
         members: assignment
             .members
             .iter()
@@ -53,6 +54,7 @@ pub fn decode_assignment(bytes: Bytes) -> Result<Assignment, BadAssignment> {
     let stored = internal::Assignment::decode(bytes).map_err(|error| BadAssignment(error.to_string()))?;
     let topic_id = TopicId::from_slice(&stored.topic_id).ok_or_else(|| BadAssignment("invalid topic ID".into()))?;
     Ok(Assignment {
+        partitioner: stored.partitioner(),
         group: GroupId(stored.group_id),
         replica: ReplicaId(stored.replica),
         topic: stored.topic,
@@ -97,6 +99,7 @@ mod tests {
     fn an_assignment_survives_being_stored() {
         let assignment = Assignment {
             partition_count: 1,
+            partitioner: quorate_proto::slot::Partitioner::Murmur2,
             group: GroupId(7),
             replica: ReplicaId(12),
             topic: "default/orders".into(),

@@ -6,6 +6,7 @@ use quorate_proto::control::{ExitNotice, LastHeard, Retention, RetentionChange, 
 use quorate_proto::ids::{
     GroupId, LogIndex, NodeId, OperationId, PartitionNo, PersistId, TaskId, Term, Ticket, TopicId,
 };
+use quorate_proto::slot::Partitioner;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1;
 
@@ -43,6 +44,8 @@ pub enum AdminRequest {
         topic_id: TopicId,
         /// The retention, already validated.
         retention: Retention,
+        /// How it maps keys to partitions.
+        partitioner: Partitioner,
     },
     /// Changes a topic's retention.
     AlterTopic {

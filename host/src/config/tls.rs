@@ -55,7 +55,11 @@ impl TlsSettings {
 
     /// Checks the table and the named listeners, without reading a file. Returns one message per error.
     #[must_use]
-    pub fn validate(&self, listeners: [(&str, SocketAddr); 2], allow_plaintext: bool) -> Vec<String> {
+    pub fn validate<'a>(
+        &self,
+        listeners: impl IntoIterator<Item = (&'a str, SocketAddr)>,
+        allow_plaintext: bool,
+    ) -> Vec<String> {
         let is_exposed = |address: &SocketAddr| !address.ip().is_loopback() && !self.is_enabled() && !allow_plaintext;
         let exposed = listeners.into_iter().filter(|(_, address)| is_exposed(address)).map(|(name, address)| {
             format!(

@@ -25,7 +25,7 @@ pub(crate) const KEEP_ALIVE: Duration = Duration::from_millis(500);
 pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// HTTP/2 flow-control window of peer connections, in bytes. Sized for bulk replication.
 pub(crate) const PEER_WINDOW: u32 = 8 << 20;
-const OBSERVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection could not be opened. The message includes all underlying causes.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,17 @@ pub async fn peer(address: &str, id: NodeId, tls: Option<&NodeTls>, timeout: Dur
 pub async fn observer(address: &str, id: NodeId, tls: Option<&NodeTls>) -> Result<Channel, DialError> {
     let endpoint = endpoint(address, tls)?;
     let tls = tls.map(|tls| (tls.clone(), Identity::observer(tls.identity().cluster, id)));
-    connect(endpoint, address, tls, OBSERVER_CONNECT_TIMEOUT, identity).await
+    connect(endpoint, address, tls, CONNECT_TIMEOUT, identity).await
+}
+
+/// Connects a data node to the client listener of the data node `id` at `address` (`host:port`), for forwarded calls.
+///
+/// # Errors
+/// As [`observer`].
+pub async fn data_node(address: &str, id: NodeId, tls: Option<&NodeTls>) -> Result<Channel, DialError> {
+    let endpoint = endpoint(address, tls)?;
+    let tls = tls.map(|tls| (tls.clone(), Identity::node(tls.identity().cluster, id)));
+    connect(endpoint, address, tls, CONNECT_TIMEOUT, identity).await
 }
 
 fn endpoint(address: &str, tls: Option<&NodeTls>) -> Result<Endpoint, DialError> {

@@ -30,6 +30,10 @@ pub enum Method {
     Password,
     /// By a JSON Web Token.
     Jwt,
+    /// The caller is a data node that acts for itself.
+    DataNode,
+    /// A data node has authenticated the caller, and forwards its call.
+    Forwarded,
 }
 
 /// Who makes a call, and what it may do. Every request that has passed the layer has one in its extensions. Clones are
@@ -58,6 +62,27 @@ impl Access {
     pub fn anonymous(address: SocketAddr) -> Self {
         let login = Login::anonymous(address.ip());
         Self(Arc::new(Call { enforcer: None, login, address, operation: String::new(), granted: Mutex::default() }))
+    }
+
+    /// A data node that acts for itself. It may do anything that can be forwarded.
+    pub(super) fn data_node(address: SocketAddr) -> Self {
+        let login = Login::new(Principal::data_node(), Method::DataNode);
+        Self(Arc::new(Call { enforcer: None, login, address, operation: String::new(), granted: Mutex::default() }))
+    }
+
+    /// The same caller in another call of a connection that authenticates only once. Nothing has been granted to it.
+    #[must_use]
+    pub fn for_call(&self, operation: &str) -> Self {
+        match &self.0.enforcer {
+            Some(enforcer) => Self::new(Arc::clone(enforcer), self.0.login.clone(), self.0.address, operation),
+            None => self.clone(),
+        }
+    }
+
+    /// Whether the caller is a data node that acts for itself.
+    #[must_use]
+    pub fn is_data_node(&self) -> bool {
+        self.method() == Method::DataNode
     }
 
     /// The caller.

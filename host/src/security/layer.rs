@@ -16,7 +16,7 @@ use tonic::codegen::http::{header, HeaderMap, Request, Response};
 use tonic::Status;
 use tower::{Layer, Service};
 
-use super::{Access, Security};
+use super::{forwarded, Access, Security};
 use crate::listen::ConnectionInfo;
 
 /// What a call needs before it reaches its handler.
@@ -67,8 +67,12 @@ impl SecurityLayer {
             Some(Requirement::Node) => return self.check_node(path, connection).map(|()| Admitted::WithoutCaller),
             _ => {}
         }
-        let authenticating = self.security.authenticate(connection, headers.get(header::AUTHORIZATION), path);
-        let access = authenticating.await.map_err(status)?;
+        let access = if let Some(forwarded) = headers.get(forwarded::HEADER) {
+            self.check_node(path, connection)?;
+            forwarded::access(&self.security, forwarded, connection, path).map_err(status)?
+        } else {
+            self.security.authenticate(connection, headers.get(header::AUTHORIZATION), path).await.map_err(status)?
+        };
         match requirement {
             None => return Err(Status::unimplemented("this listener has no such method")),
             Some(Requirement::Cluster(right)) => access.require(right, Resource::Cluster).map_err(status)?,

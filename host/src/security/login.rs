@@ -28,7 +28,7 @@ const ADDRESS_FAILURES: (u32, Duration) = (100, Duration::from_millis(200));
 /// The retry delay while the process has no policy.
 const NOT_READY_DELAY: Duration = Duration::from_millis(100);
 /// The principal in the report of a failed login that names none.
-const UNKNOWN: &str = "unknown";
+pub(super) const UNKNOWN: &str = "unknown";
 
 /// An established identity, and the condition under which it stays valid.
 #[derive(Clone, Debug)]
@@ -41,8 +41,13 @@ pub(super) struct Login {
 }
 
 impl Login {
-    fn new(principal: Principal, method: Method) -> Self {
+    pub(super) fn new(principal: Principal, method: Method) -> Self {
         Self { principal, method, expires: None, salt: None }
+    }
+
+    /// A user who has proved to know the password of `verifiers`.
+    pub(super) fn with_password(user: &UserName, verifiers: PasswordVerifiers) -> Self {
+        Self { salt: Some(verifiers.sha256.salt), ..Self::new(user.principal(), Method::Password) }
     }
 
     pub(super) fn anonymous(address: IpAddr) -> Self {
@@ -145,7 +150,7 @@ impl Logins {
             Some((scheme, value)) if scheme.eq_ignore_ascii_case("basic") => {
                 let (user, password) = decode_basic(value.trim()).ok_or_else(malformed)?;
                 let verifiers = self.check_password(address, user.as_str(), &password, policy).await?;
-                Login { salt: Some(verifiers.sha256.salt), ..Login::new(user.principal(), Method::Password) }
+                Login::with_password(&user, verifiers)
             }
             Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
                 self.check_token(address, token.trim()).await?
@@ -166,7 +171,7 @@ impl Logins {
         policy: &AccessPolicy,
     ) -> Result<PasswordVerifiers, Refusal> {
         let (verifiers, password) = (policy.verifiers(user).cloned(), password.to_owned());
-        let wrong = unauthenticated(user, "the user name or the password is wrong", "correct the credentials");
+        let wrong = wrong_password(user);
         self.verify(address, Some(user), move || {
             let is_correct = password::verify(&password, verifiers.as_ref().map(|verifiers| &verifiers.sha256));
             verifiers.filter(|_| is_correct).ok_or(wrong)
@@ -186,7 +191,7 @@ impl Logins {
 
     /// Runs `check` on a blocking thread, unless the address has failed too often. The permit and the counting stay with
     /// that thread, so a caller cannot evade either by cancelling its call.
-    async fn verify<T: Send + 'static>(
+    pub(super) async fn verify<T: Send + 'static>(
         &self,
         address: IpAddr,
         user: Option<&str>,
@@ -245,8 +250,12 @@ fn decode_basic(value: &str) -> Option<(UserName, String)> {
     Some((user.parse().ok()?, password.to_owned()))
 }
 
-fn unauthenticated(principal: &str, what: impl Into<String>, action: &str) -> Refusal {
+pub(super) fn unauthenticated(principal: &str, what: impl Into<String>, action: &str) -> Refusal {
     Refusal::new(Reason::Unauthenticated, what, principal, action)
+}
+
+pub(super) fn wrong_password(user: &str) -> Refusal {
+    unauthenticated(user, "the user name or the password is wrong", "correct the credentials")
 }
 
 fn malformed() -> Refusal {

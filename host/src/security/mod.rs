@@ -9,6 +9,8 @@
 //! | `layer` | the tower layer, and what each call requires |
 //! | `login` | turns a certificate or an `authorization` header into a principal |
 //! | `password`, `jwt` | SCRAM verifiers; tokens and their issuer's keys |
+//! | `sasl` | the SASL mechanisms of Kafka clients |
+//! | `forwarded` | calls that a data node makes for a Kafka client |
 //! | `access` | the rights of one call, and their revocation |
 //! | `throttle`, `denials` | limits on failed logins; the rate-limited reports of refusals |
 //!
@@ -16,10 +18,12 @@
 
 mod access;
 mod denials;
+mod forwarded;
 mod jwt;
 mod layer;
 mod login;
 mod password;
+mod sasl;
 mod throttle;
 
 #[cfg(test)]
@@ -35,9 +39,11 @@ use tonic::codegen::http::HeaderValue;
 
 pub use access::{Access, Method};
 pub use denials::Denial;
+pub use forwarded::Forwarded;
 pub use jwt::JwtSettings;
 pub use layer::{Requirement, SecurityLayer, SecurityService};
 pub use password::derive_verifiers;
+pub use sasl::{SaslExchange, SaslMechanism, SaslStep};
 
 use crate::listen::ConnectionInfo;
 use denials::Denials;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use quorate_proto::access::{PasswordVerifiers, ScramVerifier};
 
 /// The highest iteration count that Kafka accepts for a SCRAM credential.
-const ITERATIONS: u32 = 16_384;
-const SALT_LEN: usize = 32;
+pub(super) const ITERATIONS: u32 = 16_384;
+pub(super) const SALT_LEN: usize = 32;
 
 type Mechanism = (pbkdf2::Algorithm, hmac::Algorithm);
 const SHA_256: Mechanism = (pbkdf2::PBKDF2_HMAC_SHA256, hmac::HMAC_SHA256);

@@ -49,6 +49,7 @@ fn describe_topic(core: &ObserverCore, topic: &Topic, now: BootTime) -> v1::Topi
         created_at_us: topic.created.0,
         partition: partitions.map(|p| describe_partition(core, topic, p, now)).collect(),
         settings: Some(topic.retention.with_defaults().into()),
+        partitioner: topic.partitioner.into(),
         deleted_at_us: topic.deleted.map_or(0, |deleted| deleted.at.0),
         restorable_ms: topic.deleted.map_or(0, |d| u64::try_from(d.remaining.as_millis()).unwrap_or(u64::MAX)),
     }

@@ -65,7 +65,7 @@ impl DirectoryService {
         let (reply, watching) = oneshot::channel();
         let principal = access.watch_policy().map(|_| access.principal().clone());
         self.core.try_send(Request::Watch(
-            ClientInfo::from_request(&request),
+            ClientInfo { is_data_node: access.is_data_node(), ..ClientInfo::from_request(&request) },
             RouteFilter { topics, principal },
             reply,
         ))?;

@@ -24,8 +24,8 @@ use tonic::{Request as Call, Response, Status, Streaming};
 use super::{sees_topic, split, CoreHandle, Request};
 use crate::event::OpenedMemberStream;
 
-/// The maximum size of a request. A heartbeat or a reset for 1 024 partitions needs about 55 KiB.
-const MAX_REQUEST_BYTES: usize = 128 << 10;
+/// The maximum size of a request. The largest is the heartbeat of a Kafka coordinator with 1 024 clients.
+const MAX_REQUEST_BYTES: usize = 384 << 10;
 /// A stream that ends without an error after this much silence counts as timed out, and not as closed by its member.
 ///
 /// The HTTP/2 library reports a failed keep-alive like a regular end of the stream, so only the silence tells them
@@ -117,6 +117,11 @@ async fn open_stream(
     if let Some(identity) = &first.identity {
         access.require(Right::Consume, Resource::Group(&identity.group)).map_err(status)?;
         access.require(Right::Consume, Resource::Topic(&identity.topic)).map_err(status)?;
+        if identity.kafka_coordinator != 0 && !access.is_data_node() {
+            let what = "only a data node may coordinate Kafka clients";
+            let refusal = Refusal::new(Reason::Forbidden, what, access.principal().as_str(), "unset kafka_coordinator");
+            return Err(status(refusal));
+        }
     }
     let (reply, opened) = oneshot::channel();
     core.try_send(Request::OpenMemberStream(access.principal().to_string(), reply)).map_err(status)?;

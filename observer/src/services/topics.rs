@@ -40,9 +40,11 @@ impl DirectoryService {
         let operation = parse_operation_id(&name, &request.operation_id)?;
         let retention = validate_retention(&name, retention)?;
         let topic_id = TopicId(rand::random());
-        self.core
-            .admin(access, AdminRequest::CreateTopic { name: name.clone(), partitions, operation, topic_id, retention })
-            .await?;
+        let partitioner = v1::Partitioner::try_from(request.partitioner)
+            .map_err(|_| invalid_argument(&name, "the partitioner is unknown", "choose xxh3 or murmur2"))?;
+        let create =
+            AdminRequest::CreateTopic { name: name.clone(), partitions, operation, topic_id, retention, partitioner };
+        self.core.admin(access, create).await?;
         self.topic(name).await
     }
 

@@ -75,6 +75,12 @@ impl Principal {
         Self(address.map_or_else(|| ANONYMOUS.into(), |address| format!("{ANONYMOUS}@{address}").into()))
     }
 
+    /// A data node that acts for itself. No client can have this name, because it contains a space.
+    #[must_use]
+    pub fn data_node() -> Self {
+        Self("data node".into())
+    }
+
     /// Whether it comes from [`Self::recovery`].
     #[must_use]
     pub fn is_recovery(&self) -> bool {

@@ -93,8 +93,9 @@ impl BatchBuilder {
         let size = len_u32(self.section.len() - start);
         let record_key = record.key.as_deref().map(record_key_hash).unwrap_or_default();
         // The payload hash only serves to tell a duplicate of an idempotency key from a conflict.
-        let hashes =
-            record.idempotency_key().map(|key| (key_hash(key), payload_hash(record.key.as_deref(), &record.value)));
+        let hashes = record
+            .idempotency_key()
+            .map(|key| (key_hash(key), payload_hash(record.key.as_deref(), record.stored_value())));
         let (key, payload) = hashes.unwrap_or_default();
         self.table.push(Descriptor { key, record_key, payload, key_created_at, not_after, size });
         Ok(())

@@ -14,6 +14,9 @@ use crate::varint::{self, unzigzag, zigzag};
 
 const HAS_KEY: u8 = 1;
 const HAS_IDEMPOTENCY_KEY: u8 = 2;
+const NULL_VALUE: u8 = 4;
+/// Each header is followed by a byte that says whether its value is null.
+const NULLABLE_HEADERS: u8 = 8;
 
 /// A decoded record. Its byte fields are cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -22,6 +25,8 @@ pub struct Record {
     pub key: Option<Bytes>,
     /// Payload.
     pub value: Bytes,
+    /// The value is null, which Kafka distinguishes from empty. `value` is then stored as empty.
+    pub value_is_null: bool,
     /// Headers, in order; names may repeat.
     pub headers: Vec<Header>,
     /// Idempotency key. An empty one counts as none.
@@ -71,23 +76,39 @@ impl Record {
         self.idempotency_key.as_ref().filter(|key| !key.is_empty())
     }
 
+    /// The value as it is stored.
+    pub(super) fn stored_value(&self) -> &[u8] {
+        unless_null(&self.value, self.value_is_null)
+    }
+
+    fn has_null_header(&self) -> bool {
+        self.headers.iter().any(|header| header.is_null)
+    }
+
     fn section_len(&self, delta: i64) -> usize {
         let prefixed = |length: usize| varint::len(length as u64) + length;
-        let headers: usize = self.headers.iter().map(|h| prefixed(h.name.len()) + prefixed(h.value.len())).sum();
+        let marker = usize::from(self.has_null_header());
+        let header = |h: &Header| prefixed(h.name.len()) + prefixed(unless_null(&h.value, h.is_null).len()) + marker;
+        let headers: usize = self.headers.iter().map(header).sum();
         1 + varint::len(zigzag(delta))
             + self.key.as_ref().map_or(0, |key| prefixed(key.len()))
             + self.idempotency_key().map_or(0, |key| prefixed(key.len()))
             + varint::len(self.headers.len() as u64)
             + headers
-            + prefixed(self.value.len())
+            + prefixed(self.stored_value().len())
     }
 
     /// Appends the record to a records section whose base time is `base`.
     pub(super) fn encode(&self, base: ClientTime, out: &mut Vec<u8>) {
         let idempotency_key = self.idempotency_key();
-        let flags =
-            self.key.as_ref().map_or(0, |_| HAS_KEY) | idempotency_key.as_ref().map_or(0, |_| HAS_IDEMPOTENCY_KEY);
-        out.push(flags);
+        let has_null_header = self.has_null_header();
+        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+        out.push(
+            flag(self.key.is_some(), HAS_KEY)
+                | flag(idempotency_key.is_some(), HAS_IDEMPOTENCY_KEY)
+                | flag(self.value_is_null, NULL_VALUE)
+                | flag(has_null_header, NULLABLE_HEADERS),
+        );
         varint::put(out, zigzag(self.timestamp.0.wrapping_sub(base.0)));
         for key in [self.key.as_ref(), idempotency_key].into_iter().flatten() {
             put_bytes(out, key);
@@ -95,9 +116,10 @@ impl Record {
         varint::put(out, self.headers.len() as u64);
         for header in &self.headers {
             put_bytes(out, header.name.as_bytes());
-            put_bytes(out, &header.value);
+            put_bytes(out, unless_null(&header.value, header.is_null));
+            out.extend(has_null_header.then_some(u8::from(header.is_null)));
         }
-        put_bytes(out, &self.value);
+        put_bytes(out, self.stored_value());
     }
 
     /// Decodes the record at byte `at` of a records section, without copying its keys and values.
@@ -113,7 +135,7 @@ impl Record {
         let take = |at: &mut usize| field(bytes, at).map(|field| section.slice(field)).ok_or(CUT);
         let flags = *bytes.get(at).ok_or(CUT)?;
         at += 1;
-        if flags & !(HAS_KEY | HAS_IDEMPOTENCY_KEY) != 0 {
+        if flags & !(HAS_KEY | HAS_IDEMPOTENCY_KEY | NULL_VALUE | NULLABLE_HEADERS) != 0 {
             return Err(BadBatch::Unsupported("a flag of a record"));
         }
         let delta = unzigzag(varint::get(bytes, &mut at).ok_or(CUT)?);
@@ -128,21 +150,37 @@ impl Record {
             let name = &bytes[field(bytes, &mut at).ok_or(CUT)?];
             let name =
                 String::from_utf8(name.to_vec()).map_err(|_| BadBatch::Malformed("a header name is not UTF-8"))?;
-            headers.push(Header { name, value: take(&mut at)? });
+            let (value, has_marker) = (take(&mut at)?, flags & NULLABLE_HEADERS != 0);
+            let is_null = has_marker && *bytes.get(at).ok_or(CUT)? != 0;
+            at += usize::from(has_marker);
+            headers.push(Header { name, value, is_null });
         }
         let value = take(&mut at)?;
         if at != bytes.len() {
             return Err(BadBatch::Malformed("bytes after a record"));
         }
+        let value_is_null = flags & NULL_VALUE != 0;
+        if (value_is_null && !value.is_empty()) || headers.iter().any(|h| h.is_null && !h.value.is_empty()) {
+            return Err(BadBatch::Malformed("a null value has content"));
+        }
         Ok(Self {
             key,
             value,
+            value_is_null,
             headers,
             idempotency_key,
             timestamp: ClientTime(base.0.wrapping_add(delta)),
             key_created_at: descriptor.key_created_at,
             not_after: descriptor.not_after,
         })
+    }
+}
+
+fn unless_null(value: &[u8], is_null: bool) -> &[u8] {
+    if is_null {
+        &[]
+    } else {
+        value
     }
 }
 

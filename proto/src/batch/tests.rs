@@ -37,13 +37,14 @@ fn order_lines() -> Bytes {
 
 fn any_record() -> impl Strategy<Value = Record> {
     let bytes = |max| prop::collection::vec(any::<u8>(), 0..max).prop_map(Bytes::from);
-    let header = (".{0,12}", bytes(20)).prop_map(|(name, value)| Header { name, value });
+    let header = (".{0,12}", bytes(20)).prop_map(|(name, value)| Header { name, is_null: value.is_empty(), value });
     let keys = (prop::option::of(bytes(24)), prop::option::of(bytes(24)));
     let times = (any::<i64>(), 0..i64::MAX, 0..i64::MAX);
     (keys, bytes(300), prop::collection::vec(header, 0..4), times).prop_map(
         |((key, idempotency_key), value, headers, (timestamp, created, not_after))| Record {
             key,
-            value,
+            value_is_null: value.len() < 10 && timestamp % 2 == 0,
+            value: if value.len() < 10 { Bytes::new() } else { value },
             headers,
             idempotency_key: idempotency_key.filter(|key| !key.is_empty()),
             timestamp: ClientTime(timestamp),
@@ -325,7 +326,7 @@ fn the_encoding_matches_format_version_1() {
         key: Some(Bytes::from_static(b"AAPL")),
         value: Bytes::from_static(b"buy 100"),
         idempotency_key: Some(Bytes::from_static(b"gw-3:17")),
-        headers: vec![Header { name: "h".into(), value: Bytes::from_static(b"v") }],
+        headers: vec![Header { name: "h".into(), value: Bytes::from_static(b"v"), is_null: false }],
         timestamp: ClientTime(1_700_000_000_000_000),
         ..Record::default()
     };

@@ -6,6 +6,7 @@ use crate::ids::{
     ConfigVersion, DirectoryVersion, FeatureLevel, GroupId, Incarnation, NodeId, PartitionNo, ReplicaId, TaskId,
     TopicId,
 };
+use crate::slot::Partitioner;
 
 /// The phase of a membership change (M1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,6 +67,8 @@ pub struct Assignment {
     pub partition: PartitionNo,
     /// How many partitions the topic has.
     pub partition_count: u32,
+    /// How the topic maps keys to partitions.
+    pub partitioner: Partitioner,
     /// All replicas with their nodes.
     pub members: Vec<(ReplicaId, NodeId)>,
     /// Version of `members`.

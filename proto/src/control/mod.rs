@@ -318,6 +318,8 @@ pub struct Hello {
     pub address: String,
     /// The `host:port` for peers.
     pub peer_address: String,
+    /// The `host:port` for Kafka clients; empty = none.
+    pub kafka_address: String,
     /// Rack, host or zone.
     pub fault_domain: String,
     /// Proof that this incarnation holds the lock that the previous one held (S2).

@@ -27,6 +27,7 @@ impl From<Hello> for wire::Hello {
             disk_id: hello.disk.to_string(),
             address: hello.address,
             peer_address: hello.peer_address,
+            kafka_address: hello.kafka_address,
             fault_domain: hello.fault_domain,
             boot_id: hello.lock.boot_id,
             lock_dev: hello.lock.dev,
@@ -60,6 +61,7 @@ impl TryFrom<wire::Hello> for Hello {
             disk: required(DiskId::from_hex(&raw.disk_id), "Hello", "disk_id")?,
             address: raw.address,
             peer_address: raw.peer_address,
+            kafka_address: raw.kafka_address,
             fault_domain: raw.fault_domain,
             lock: LockProof { boot_id: raw.boot_id, dev: raw.lock_dev, ino: raw.lock_ino },
             supervisor_hash: raw.supervisor_hash,
@@ -175,6 +177,7 @@ impl From<Assignments> for wire::Assignments {
             topic_id: Bytes::copy_from_slice(&one.topic_id.to_bytes()),
             partition: one.partition.get(),
             partition_count: one.partition_count,
+            partitioner: one.partitioner.into(),
             members: one.members.into_iter().map(member).collect(),
             config_version: one.config_version.get(),
             change: one.change.map(Into::into),
@@ -219,6 +222,7 @@ impl TryFrom<wire::Assignment> for Assignment {
             ))
         };
         Ok(Self {
+            partitioner: raw.partitioner(),
             group: required(GroupId(raw.group_id).non_zero(), "Assignment", "group_id")?,
             replica: required(ReplicaId(raw.replica).non_zero(), "Assignment", "replica")?,
             topic: raw.topic,

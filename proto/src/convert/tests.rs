@@ -118,6 +118,7 @@ fn hello() -> impl Strategy<Value = Hello> {
             disk: DiskId(wide.1),
             address: text.clone(),
             peer_address: text.clone(),
+            kafka_address: String::new(),
             fault_domain: text.clone(),
             lock: LockProof { boot_id: text.clone(), dev: numbers.0, ino: numbers.1 },
             supervisor_hash: text.clone(),
@@ -214,6 +215,7 @@ fn down() -> impl Strategy<Value = SessionDown> {
         };
         let one = Assignment {
             partition_count: 3,
+            partitioner: crate::slot::Partitioner::Murmur2,
             group: GroupId(g),
             replica: ReplicaId(r),
             topic: text,

@@ -119,7 +119,41 @@ pub struct FetchResponse {
     pub reservation: ResponseReservation,
 }
 
+/// The readable offsets of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Watermarks {
+    /// The first offset that retention has kept.
+    pub low: Offset,
+    /// The offset after the last committed record.
+    pub high: Offset,
+}
+
 impl Broker {
+    /// What a fetch without records would report now. It reserves no memory, so it is cheap for many idle partitions.
+    ///
+    /// # Errors
+    /// `NOT_LEADER`, `NO_LEADER` or `FENCED` if this node does not serve the partition.
+    pub fn watermarks(&self, caller: &Caller, partition: &PartitionRef) -> Result<Watermarks, Refusal> {
+        let view = self.partition(caller, Right::Consume, partition)?;
+        let state = view.view();
+        self.check_fence(&view, state.term)?;
+        Ok(Watermarks { low: state.low_watermark, high: state.high_watermark })
+    }
+
+    /// Completes once the high watermark is no longer `high`, or [`Self::watermarks`] would fail.
+    pub async fn wait_for_records(&self, caller: &Caller, partition: &PartitionRef, high: Offset) {
+        let Ok(view) = self.partition(caller, Right::Consume, partition) else { return };
+        loop {
+            let mut changed = std::pin::pin!(view.changed.notified());
+            // Register before reading the view, so that no change is missed.
+            changed.as_mut().enable();
+            if view.view().high_watermark != high || self.check_serving(&view).is_err() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     /// Reads committed records from the leader. Waits for the connection's rate limit and for memory if necessary.
     ///
     /// # Errors

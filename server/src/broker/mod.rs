@@ -56,10 +56,11 @@ use quorate_proto::time::BootTime;
 use tokio::sync::{oneshot, watch};
 
 pub use core_request::{CoreMailbox, CoreRequest, PublishReply, Receipt, Reply};
-pub use fetch::{FetchFormat, FetchPayload, FetchRequest, FetchResponse, LogRecord};
+pub use fetch::{FetchFormat, FetchPayload, FetchRequest, FetchResponse, LogRecord, Watermarks};
 pub use offsets::{ListedOffset, OffsetSpec};
 pub use outcome::{KeyOutcome, KeyQuery, ResolveRequest};
 pub use publish::{PublishRequest, Publisher, REQUEST_OVERHEAD};
+pub use quorate_consensus::node::effect::ProducerReport;
 pub(crate) use refusals::unreadable;
 pub use request::{Caller, PartitionRef};
 

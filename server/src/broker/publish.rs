@@ -10,7 +10,6 @@ use quorate_proto::batch::{BadBatch, BatchView};
 use quorate_proto::hash::KeyHash;
 use quorate_proto::ids::{OperationId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
-use quorate_proto::slot::{partition_of, slot_of_record};
 use quorate_proto::time::BootTime;
 use tokio::sync::oneshot;
 
@@ -183,10 +182,9 @@ fn check_partition(batch: &BatchView, view: &PartitionView) -> Result<(), Refusa
     for (position, record) in batch.records().map_err(malformed)?.enumerate() {
         let record = record.map_err(malformed)?;
         let idempotency_key = record.idempotency_key.as_deref().filter(|key| !key.is_empty());
-        let Some(slot) = idempotency_key.and(slot_of_record(record.key.as_deref(), idempotency_key)) else { continue };
-        let right = partition_of(slot, count);
-        if right != partition {
-            let what = format!("record {position} of the batch has an idempotency key, and its {slot} is in {right}");
+        let by_keys = |_| view.assignment.partitioner.partition_of(record.key.as_deref(), idempotency_key, count);
+        if let Some(right) = idempotency_key.and_then(by_keys).filter(|right| *right != partition) {
+            let what = format!("record {position} of the batch has an idempotency key, and belongs to {right}");
             let action = format!("send it to {right}; no record of this batch was stored");
             let refusal = Refusal::new(Reason::WrongPartition, what, view.subject(), action);
             return Err(Refusal { expected_partition: Some(right), ..refusal });

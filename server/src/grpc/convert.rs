@@ -83,6 +83,7 @@ fn build_batch(records: v1::Records, partition: &PartitionRef) -> Result<Bytes, 
         let record = Record {
             key: record.key,
             value: record.value,
+            value_is_null: record.value_is_null,
             headers: record.headers,
             idempotency_key: Some(record.idempotency_key).filter(|key| !key.is_empty()),
             timestamp: ClientTime(record.timestamp_us),
@@ -129,6 +130,7 @@ pub(super) fn records(records: Vec<LogRecord>) -> v1::Records {
     let convert = |LogRecord { offset, log_time, record }| v1::Record {
         key: record.key,
         value: record.value,
+        value_is_null: record.value_is_null,
         headers: record.headers,
         idempotency_key: record.idempotency_key.unwrap_or_default(),
         timestamp_us: record.timestamp.0,

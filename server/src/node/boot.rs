@@ -209,6 +209,7 @@ fn hello(config: &ServerConfig, data_dir: &DataDir, fresh: bool) -> Result<Hello
         disk: data_dir.identity().disk,
         address: config.client_address(),
         peer_address: config.peer_address(),
+        kafka_address: config.kafka_address().unwrap_or_default(),
         fault_domain: config.domain().to_owned(),
         lock: data_dir.lock_proof().map_err(|e| ServerError::io("cannot examine the lock file", e))?,
         supervisor_hash: std::env::var(ENV_SUPERVISOR_HASH).unwrap_or_default(),

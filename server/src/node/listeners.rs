@@ -3,14 +3,28 @@
 use std::sync::Arc;
 
 use quorate_host::listen::Incoming;
+use quorate_host::tls::NodeTls;
 use quorate_host::transport::{peer_server, server, PeerSink, TransportConfig};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::metrics::{export_group_lag, LagSample};
 use crate::broker::Broker;
+use crate::config::ServerConfig;
 use crate::grpc::{self, ReplicaService};
 use crate::storage::SnapshotReceiver;
+
+/// What the crate `kafka` needs to serve Kafka clients. That crate depends on this one, so the binary connects the two.
+pub struct KafkaListener {
+    /// The connections to `kafka_listen`.
+    pub incoming: Incoming,
+    /// The node's partitions.
+    pub broker: Arc<Broker>,
+    /// The node's configuration.
+    pub config: ServerConfig,
+    /// The node's certificate, for its calls to the observers and to other nodes.
+    pub tls: Option<NodeTls>,
+}
 
 /// What the node offers to clients and to peers.
 pub(super) struct Services {
@@ -23,7 +37,7 @@ pub(super) struct Services {
 }
 
 impl Services {
-    /// Serves clients on `client_io`, and peers on the current runtime. A listener for another protocol belongs here.
+    /// Serves clients on `client_io`, and peers on the current runtime.
     pub fn start(self, clients: Incoming, peers: Incoming, client_io: &Handle) {
         client_io.spawn(export_group_lag(self.lag_samples, Arc::clone(&self.broker)));
         client_io.spawn(grpc::serve(clients, self.broker, self.replica));

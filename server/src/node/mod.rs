@@ -13,6 +13,7 @@ mod offline_check;
 mod recovery;
 mod shell;
 
+pub use listeners::KafkaListener;
 pub use offline_check::{check, CheckedDir, CheckedPartition};
 
 use std::sync::Arc;
@@ -39,11 +40,12 @@ const TICK: Duration = Duration::from_millis(10);
 /// Time allowed for each runtime's threads to stop.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a data node until it receives SIGTERM or SIGINT, or has to stop.
+/// Runs a data node until it receives SIGTERM or SIGINT, or has to stop. If `kafka_listen` is set, `serve_kafka` is
+/// called once, within the runtime of the client connections, and must spawn the task that serves them.
 ///
 /// # Errors
 /// Why it could not start or had to stop. [`ServerError::exit_code`] tells the supervisor whether a restart can help.
-pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
+pub fn run_node(config: ServerConfig, serve_kafka: fn(KafkaListener)) -> Result<(), ServerError> {
     install_abort_hook();
     config.validate()?;
     if let Some(pid) = std::env::var(ENV_DIE_WITH).ok().and_then(|pid| pid.parse().ok()) {
@@ -64,7 +66,7 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
         .enable_all()
         .build()
         .map_err(|e| ServerError::io("cannot start the client threads", e))?;
-    let result = runtime.block_on(run(config, client_io.handle().clone()));
+    let result = runtime.block_on(run(config, client_io.handle().clone(), serve_kafka));
     client_io.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     // Only peer connections and abandoned blocking reads remain.
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
@@ -74,12 +76,14 @@ pub fn run_node(config: ServerConfig) -> Result<(), ServerError> {
     result
 }
 
-async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError> {
+async fn run(config: ServerConfig, client_io: Handle, serve_kafka: fn(KafkaListener)) -> Result<(), ServerError> {
     let (tls, security) = (config.load_tls()?.log_warnings(), config.load_security()?);
-    let (_, clients) = {
+    let (clients, kafka) = {
         // A socket belongs to the runtime in which it was opened.
         let _runtime = client_io.enter();
-        listen::incoming(listen::Purpose::Clients, config.listen, tls.as_ref())?
+        let open = |purpose, address| listen::incoming(purpose, address, tls.as_ref()).map(|(_, incoming)| incoming);
+        let kafka = config.kafka_listen.map(|address| open(listen::Purpose::Kafka, address));
+        (open(listen::Purpose::Clients, config.listen)?, kafka.transpose()?)
     };
     let (_, peers) = listen::incoming(listen::Purpose::Peers, config.peer_listen, tls.as_ref())?;
     if let Some(address) = config.metrics_listen {
@@ -91,6 +95,11 @@ async fn run(config: ServerConfig, client_io: Handle) -> Result<(), ServerError>
     }
     let boot::Node { mailbox, mut shell, services, storage_thread, mut data_dir } =
         boot::boot(&config, tls.clone(), security.clone(), clients.usage())?;
+    if let Some(incoming) = kafka {
+        let _runtime = client_io.enter();
+        let (broker, config, tls) = (Arc::clone(&services.broker), config.clone(), tls.clone());
+        serve_kafka(KafkaListener { incoming, broker, config, tls });
+    }
     services.start(clients, peers, &client_io);
     let post = mailbox.sender();
     for observer in &config.observers {

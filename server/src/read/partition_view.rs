@@ -307,6 +307,7 @@ mod tests {
     fn view_in(budget: &Arc<TailCacheBudget>) -> PartitionView {
         let assignment = Assignment {
             partition_count: 1,
+            partitioner: quorate_proto::slot::Partitioner::Xxh3,
             group: GroupId(7),
             replica: ReplicaId(1),
             topic: "default/t".into(),

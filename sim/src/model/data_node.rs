@@ -348,6 +348,7 @@ impl<P: Policy> DataNode<P> {
             disk: self.disk_id(),
             address: format!("node-{}:9000", self.id.0),
             peer_address: format!("node-{}:9001", self.id.0),
+            kafka_address: String::new(),
             fault_domain: format!("rack-{}", self.id.0),
             lock: LockProof { boot_id: format!("boot-{}-{}", self.id.0, self.boots), dev: 1, ino: self.id.0 },
             supervisor_hash: blake3::hash(secret(self.id).as_bytes()).to_hex().to_string(),

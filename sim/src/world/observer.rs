@@ -253,6 +253,7 @@ impl<P: Policy> World<P> {
         if ready && directory.topic_by_name(TOPIC).is_none() && self.rng.per_mille(50) {
             self.coverage.count("topic creations requested");
             let request = AdminRequest::CreateTopic {
+                partitioner: Default::default(),
                 name: TOPIC.into(),
                 partitions: PARTITIONS,
                 operation: OperationId(u128::from(self.next_topic_id)),

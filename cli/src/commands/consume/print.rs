@@ -95,7 +95,7 @@ impl Template {
                         }
                         into.extend_from_slice(name.as_bytes());
                         into.push(b'=');
-                        into.extend_from_slice(value);
+                        into.extend_from_slice(value.as_deref().unwrap_or(b"NULL"));
                     }
                 }
             }
@@ -183,10 +183,10 @@ pub fn put(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
     }
 }
 
-pub fn headers_json(headers: &[(String, bytes::Bytes)]) -> Value {
-    let header = |(name, value): &(String, bytes::Bytes)| {
+pub fn headers_json(headers: &[(String, Option<bytes::Bytes>)]) -> Value {
+    let header = |(name, value): &(String, Option<bytes::Bytes>)| {
         let mut pair = json!({ "name": name });
-        put(&mut pair, "value", Some(value));
+        put(&mut pair, "value", value.as_deref());
         pair
     };
     headers.iter().map(header).collect()
@@ -199,6 +199,7 @@ fn as_json(topic: &str, record: &ConsumerRecord) -> Value {
         offset,
         key,
         value,
+        value_is_null,
         headers,
         idempotency_key,
         timestamp,
@@ -221,7 +222,7 @@ fn as_json(topic: &str, record: &ConsumerRecord) -> Value {
     });
     put(&mut object, "key", key.as_deref());
     put(&mut object, "idempotency_key", idempotency_key.as_deref());
-    put(&mut object, "value", Some(value));
+    put(&mut object, "value", (!value_is_null).then_some(value));
     object
 }
 
@@ -238,7 +239,8 @@ mod tests {
             key: Some("k".into()),
             idempotency_key: Some("k:1".into()),
             value: bytes::Bytes::from_static(b"a\xffb"),
-            headers: vec![("n".to_owned(), "1".into()), ("n".to_owned(), "2".into())],
+            value_is_null: false,
+            headers: vec![("n".to_owned(), Some("1".into())), ("n".to_owned(), Some("2".into()))],
             timestamp: LogTime(7),
             key_created_at: None,
             not_after: Some(LogTime(9)),

@@ -118,7 +118,8 @@ pub fn show(group: &str, stored: &StoredDeadLetter) -> Text {
         key.iter().for_each(|key| text.field(label, &printable(key)));
     }
     for (name, value) in &letter.headers {
-        text.field("header", &format!("{}={}", printable(name.as_bytes()), printable(value)));
+        let value = printable(value.as_deref().unwrap_or(b"NULL"));
+        text.field("header", &format!("{}={value}", printable(name.as_bytes())));
     }
     text.field("attempts", &letter.attempts.to_string());
     for Failure { attempt, member, reason, at_us } in &letter.failures {
@@ -170,7 +171,7 @@ pub fn show_json(group: &str, stored: &StoredDeadLetter) -> Value {
         value["timestamp_us"] = letter.timestamp.0.into();
         value["headers"] = headers_json(&letter.headers);
         put(&mut value, "idempotency_key", letter.idempotency_key.as_deref());
-        put(&mut value, "value", Some(&letter.value[..]).filter(|_| !letter.truncated));
+        put(&mut value, "value", Some(&letter.value[..]).filter(|_| !letter.truncated && !letter.value_is_null));
     }
     value
 }
@@ -235,7 +236,8 @@ mod tests {
             failures: vec![Failure { attempt: 8, member: text.to_owned(), reason: text.to_owned(), at_us: 0 }],
             key: Some(text.to_owned().into()),
             value: [text.as_bytes(), b"\xff"].concat().into(),
-            headers: vec![(text.to_owned(), text.to_owned().into())],
+            value_is_null: false,
+            headers: vec![(text.to_owned(), Some(text.to_owned().into()))],
             idempotency_key: None,
             timestamp: LogTime(0),
             truncated: false,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quorate_client::Partitioner;
 
 use crate::support::time::parse_age_limit;
 use crate::support::units::{parse_size, parse_size_limit, Limit};
@@ -29,6 +30,9 @@ Examples:
         /// Number of partitions; cannot be changed later
         #[arg(long, default_value_t = 1)]
         partitions: u32,
+        /// How keys map to partitions: xxh3, or murmur2 if Kafka clients publish too; cannot be changed later
+        #[arg(long, default_value_t, value_name = "NAME")]
+        partitioner: Partitioner,
         /// Succeed if the topic exists already; it is not changed
         #[arg(long)]
         if_not_exists: bool,

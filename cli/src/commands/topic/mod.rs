@@ -25,14 +25,14 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
     let client = client(global).await?;
     let admin = client.admin();
     match command {
-        TopicCommand::Create { topic, partitions, if_not_exists, retention } => {
+        TopicCommand::Create { topic, partitions, partitioner, if_not_exists, retention } => {
             let keep = retention_change(retention).apply_to(Retention::default());
-            let call = async { Ok(admin.create_topic_with_retention(&topic, partitions, keep).await?) };
+            let call = async { Ok(admin.create_topic_with_partitioner(&topic, partitions, keep, partitioner).await?) };
             match with_timeout(global, "topic create", call).await {
                 Err(failed) if if_not_exists && failed.has_reason(Reason::AlreadyExists) => {
                     let found =
                         with_timeout(global, "topic create", async { Ok(admin.describe_topic(&topic).await?) }).await?;
-                    if found.partitions != partitions
+                    if (found.partitions, found.partitioner()) != (partitions, partitioner)
                         || retention_change(retention).apply_to(retention_of(&found)) != retention_of(&found)
                     {
                         output.note("warning: the topic has other settings than those given; it was not changed");
@@ -228,12 +228,13 @@ fn summary(topic: &TopicDescription) -> Value {
         "topic": topic.name,
         "topic_id": id(topic).to_string(),
         "partitions": topic.partitions,
+        "partitioner": topic.partitioner().to_string(),
         "created_at_us": topic.created_at_us,
         "retention_age_ms": retention.age.map(|age| age.as_millis() as u64),
         "retention_bytes": retention.bytes,
         "retain_until_consumed": retention.until_consumed,
-    "trace_history_bytes": retention.trace_history_bytes(),
-    "keys_min": retention.key_window_limits().min,
+        "trace_history_bytes": retention.trace_history_bytes(),
+        "keys_min": retention.key_window_limits().min,
     });
     if topic.deleted_at_us != 0 {
         value["deleted_at_us"] = topic.deleted_at_us.into();
@@ -259,6 +260,7 @@ fn show(output: &Output, topic: &TopicDescription) {
     let (name, count) = (&topic.name, plural(topic.partitions, "partition"));
     output.line(&format!("{name}: {count}, created {}", format_timestamp(topic.created_at_us)));
     output.line(&format!("records are kept {}", retention_of(topic)));
+    output.line(&format!("partitioner: {}", topic.partitioner()));
     print_settings(output, topic);
     let oldest = topic.partition.iter().filter(|p| p.oldest_record_us != 0).min_by_key(|p| p.oldest_record_us);
     if let Some(p) = oldest {

@@ -48,10 +48,12 @@ fn the_folders_of_cluster_init_start_a_secure_cluster() {
         fs::rename(out.join(name), &copy).expect("moves");
         assert_eq!(fs::metadata(copy.join("key.pem")).expect("a key").permissions().mode() & 0o777, 0o600);
         keys.push(fs::read_to_string(copy.join("key.pem")).expect("a key").lines().nth(1).expect("a line").to_owned());
-        // Only the reserved ports are free, so move the peer and metrics ports there.
+        // Only the reserved ports are free, so move the other ports there.
         let config = copy.join(format!("{role}.toml"));
         let mut settings = fs::read_to_string(&config).expect("a file");
         for id in 1..=3 {
+            let (from, to) = (ports.node(id).port() + 1_791, ports.node_kafka(id).port());
+            settings = settings.replace(&format!(":{from}\""), &format!(":{to}\""));
             for (client, peer, metrics) in [
                 (ports.node(id), ports.node_peer(id), ports.node_metrics(id)),
                 (ports.observer(id), ports.observer_peer(id), ports.observer_metrics(id)),

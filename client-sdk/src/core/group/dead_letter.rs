@@ -58,8 +58,10 @@ pub struct DeadLetter {
     pub key: Option<Bytes>,
     /// The original's value; empty if `truncated`.
     pub value: Bytes,
+    /// The original's value was null.
+    pub value_is_null: bool,
     /// The original's headers; empty if `truncated`.
-    pub headers: Vec<(String, Bytes)>,
+    pub headers: Vec<(String, Option<Bytes>)>,
     /// The original's idempotency key.
     pub idempotency_key: Option<Bytes>,
     /// The original's timestamp.
@@ -89,6 +91,7 @@ impl DeadLetter {
             failures,
             key: record.key.clone(),
             value: record.value.clone(),
+            value_is_null: record.value_is_null,
             headers: record.headers.clone(),
             idempotency_key: record.idempotency_key.clone(),
             timestamp: record.timestamp,
@@ -112,7 +115,11 @@ impl DeadLetter {
             .idempotency_key(format!("dlq/{}/{partition}/{offset}/{id:016x}", self.topic_id))
             .timestamp(self.timestamp);
         record.content.key.clone_from(&self.key);
-        record = headers.iter().fold(record, |record, (name, value)| record.header(name, value.clone()));
+        record.content.value_is_null = self.value_is_null;
+        record = headers.iter().fold(record, |record, (name, value)| match value {
+            Some(value) => record.header(name, value.clone()),
+            None => record.null_header(name),
+        });
         record = record
             .header(GROUP, self.group.to_string())
             .header(TOPIC, self.topic.clone())
@@ -145,9 +152,9 @@ impl DeadLetter {
         // The original may be a dead letter itself, so only the last set of headers counts.
         let start = record.headers.iter().rposition(|(name, _)| name == GROUP).ok_or_else(|| bad(GROUP))?;
         let (original, own) = record.headers.split_at(start);
-        let find = |wanted: &str| own.iter().find(|(name, _)| name == wanted).map(|(_, value)| value);
+        let find = |wanted: &str| own.iter().find(|(name, _)| name == wanted).and_then(|(_, value)| value.as_ref());
         let topic_id = parse::<String>(find(TOPIC_ID)).and_then(|hex| TopicId::from_hex(&hex));
-        let failures = own.iter().filter(|(name, _)| name == FAILURE).map(|(_, value)| parse_failure(value));
+        let failures = own.iter().filter(|(name, _)| name == FAILURE).map(|(_, value)| parse_failure(value.as_ref()?));
         Ok(Self {
             group: parse(find(GROUP)).ok_or_else(|| bad(GROUP))?,
             topic: parse(find(TOPIC)).ok_or_else(|| bad(TOPIC))?,
@@ -158,6 +165,7 @@ impl DeadLetter {
             failures: failures.collect::<Option<_>>().ok_or_else(|| bad(FAILURE))?,
             key: record.key.clone(),
             value: record.value.clone(),
+            value_is_null: record.value_is_null,
             headers: original.to_vec(),
             idempotency_key: find(IDEMPOTENCY_KEY).cloned(),
             timestamp: record.timestamp,
@@ -192,7 +200,8 @@ mod tests {
             offset: Offset(7),
             key: content.key,
             value: content.value,
-            headers: content.headers.into_iter().map(|header| (header.name, header.value)).collect(),
+            value_is_null: content.value_is_null,
+            headers: content.headers.into_iter().map(crate::core::consumer_record::header_pair).collect(),
             idempotency_key: content.idempotency_key,
             timestamp: LogTime(content.timestamp.0),
             key_created_at: None,
@@ -209,7 +218,8 @@ mod tests {
 
     #[test]
     fn a_dead_letter_is_parsed_back_even_if_its_original_is_one() {
-        let original = Record::new("pay").key("k").idempotency_key("i").header("h", "v").timestamp(LogTime(4));
+        let original =
+            Record::new("pay").key("k").idempotency_key("i").header("h", "v").null_header("n").timestamp(LogTime(4));
         let first = letter_of(original);
         for letter in [letter_of(first.to_record(1)), first] {
             assert_eq!(DeadLetter::parse(&stored(letter.to_record(2))), Ok(letter));

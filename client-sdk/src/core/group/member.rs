@@ -84,6 +84,7 @@ impl GroupCore {
         seed: u64,
     ) -> Self {
         let identity = v1::MemberIdentity {
+            kafka_coordinator: 0,
             group: group.to_string(),
             topic: topic.name.to_string(),
             topic_id: Bytes::copy_from_slice(&topic.id.to_bytes()),

@@ -189,6 +189,7 @@ impl Session {
             | Reason::UnknownTopic
             | Reason::StaleIncarnation
             | Reason::ClusterMismatch
+            | Reason::GroupActive
             | Reason::LimitExceeded => StreamEnd::Fatal(cause),
             _ if denies_access(&cause) => StreamEnd::Fatal(cause),
             _ => StreamEnd::Reconnect,

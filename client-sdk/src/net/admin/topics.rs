@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_proto::control::{Retention, RetentionChange};
 use quorate_proto::ids::TopicId;
 use quorate_proto::refusal::Refusal;
+use quorate_proto::slot::Partitioner;
 use quorate_proto::v1;
 use quorate_proto::v1::admin_client::AdminClient;
 
@@ -31,11 +32,27 @@ impl Admin {
         partitions: u32,
         retention: Retention,
     ) -> Result<v1::TopicDescription, Refusal> {
+        self.create_topic_with_partitioner(topic, partitions, retention, Partitioner::default()).await
+    }
+
+    /// Creates a topic that maps keys to partitions with `partitioner`. Choose [`Partitioner::Murmur2`] if Kafka clients
+    /// publish to it too, so that a key has one partition.
+    ///
+    /// # Errors
+    /// As [`Self::create_topic_with_retention`].
+    pub async fn create_topic_with_partitioner(
+        &self,
+        topic: &str,
+        partitions: u32,
+        retention: Retention,
+        partitioner: Partitioner,
+    ) -> Result<v1::TopicDescription, Refusal> {
         let request = v1::CreateTopicRequest {
             topic: full_name(topic)?,
             partitions,
             operation_id: new_operation_id(),
             settings: Some(retention.into()),
+            partitioner: partitioner.into(),
         };
         self.call(|channel| {
             let request = request.clone();

@@ -204,7 +204,7 @@ impl TopicTakeover {
         for (no, LastCommitted { receipt, record, .. }) in &last {
             let content = record.as_ref().and_then(|record| {
                 let (_, position) = record.headers.iter().find(|(name, _)| name == POSITION_HEADER)?;
-                Some((parse_position(position)?, record.key.as_ref(), &record.value))
+                Some((parse_position(position.as_ref()?)?, record.key.as_ref(), &record.value))
             });
             progress.set_last_record(*no, (receipt.offset.unwrap_or_default(), receipt.log_time), content);
         }

@@ -11,7 +11,7 @@ use quorate_proto::batch::StoredBatchView;
 use quorate_proto::hash::payload_hash;
 use quorate_proto::ids::{ClusterId, NodeId, ProducerId, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
-use quorate_proto::slot::{SLOT_COUNT, SLOT_HASH};
+use quorate_proto::slot::{Partitioner, SLOT_COUNT};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{self, admin_server, directory_server, log_server};
 use tokio::runtime::{Builder, Runtime};
@@ -286,6 +286,7 @@ struct Observer {
 fn routes_snapshot(state: &Mutex<State>, version: u64) -> v1::Routes {
     let state = state.lock().expect("no test panics while it holds it");
     let node = |(id, address): (&u64, &SocketAddr)| v1::Node {
+        kafka_address: String::new(),
         id: *id,
         name: format!("n{id}"),
         address: address.to_string(),
@@ -300,10 +301,11 @@ fn routes_snapshot(state: &Mutex<State>, version: u64) -> v1::Routes {
         topics: vec![v1::TopicRoute {
             topic_id: TopicId(9).to_bytes().to_vec().into(),
             name: "default/orders".into(),
-            hash: SLOT_HASH.into(),
-            slot_count: u32::from(SLOT_COUNT),
-            slots: vec![v1::SlotRange { first: 0, count: u32::from(SLOT_COUNT), partition: 0 }],
+            hash: Partitioner::Xxh3.hash_name().into(),
+            slot_count: SLOT_COUNT,
+            slots: vec![v1::SlotRange { first: 0, count: SLOT_COUNT, partition: 0 }],
             partitions: vec![v1::PartitionRoute {
+                replica_nodes: Vec::new(),
                 partition: 0,
                 group_id: 2,
                 leader_node: state.leader,

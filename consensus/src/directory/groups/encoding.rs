@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::groups::GroupName;
-use quorate_proto::ids::{GroupEpoch, MemberId, PartitionNo, TopicId};
+use quorate_proto::ids::{GroupEpoch, MemberId, NodeId, PartitionNo, TopicId};
 use quorate_proto::internal as wire;
 use quorate_proto::internal::group_command::Kind;
 use quorate_proto::time::LogTime;
@@ -142,6 +142,7 @@ fn member_to_wire(id: MemberId, member: &Member) -> wire::GroupMemberRecord {
         topic_id: id_to_wire(member.topic.to_bytes()),
         joined_at_us: member.joined_at.0,
         revoke_timeout_ms: millis(member.revoke_timeout),
+        kafka_coordinator: member.kafka_coordinator.map_or(0, NodeId::get),
     }
 }
 
@@ -152,6 +153,7 @@ fn member_from_wire(raw: wire::GroupMemberRecord) -> Decoded<(MemberId, Member)>
         topic: topic_id(&raw.topic_id)?,
         joined_at: LogTime(raw.joined_at_us),
         revoke_timeout: Duration::from_millis(raw.revoke_timeout_ms),
+        kafka_coordinator: NodeId(raw.kafka_coordinator).non_zero(),
     };
     Ok((member_id(&raw.member_id)?, member))
 }

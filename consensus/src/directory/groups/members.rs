@@ -7,12 +7,13 @@ use quorate_proto::ids::{GroupEpoch, MemberId, PartitionNo, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 
 use super::assignor::assign;
-use super::{live_topic, refusal, ConsumerGroups, MemberUpdate, Ownership, Subscription};
+use super::{live_topic, refusal, ConsumerGroup, ConsumerGroups, Member, MemberUpdate, Ownership, Subscription};
 use crate::directory::Topic;
 use crate::policy::{Policy, Rule};
 
 impl ConsumerGroups {
-    pub(super) fn check_join(&self, name: &GroupName, topic: &Topic) -> Result<(), Refusal> {
+    pub(super) fn check_join(&self, name: &GroupName, topic: &Topic, member: &Member) -> Result<(), Refusal> {
+        self.get(name).map_or(Ok(()), |group| check_coordinator(name, group, member))?;
         let what = if self.get(name).is_some_and(|group| group.members.len() >= GROUP_MEMBERS_MAX) {
             format!("the group already has {GROUP_MEMBERS_MAX} members")
         } else if self.groups.values().map(|group| group.members.len()).sum::<usize>() >= MEMBERS_MAX {
@@ -46,7 +47,7 @@ impl ConsumerGroups {
         for (id, member) in join {
             let Ok(topic) = live_topic(topics, member.topic, name) else { continue };
             let is_new = self.get(name).is_none_or(|group| !group.members.contains_key(&id));
-            if is_new && self.check_join(name, topic).is_ok() {
+            if is_new && self.check_join(name, topic, &member).is_ok() {
                 changed.entry(topic.id).or_default();
                 self.subscribe(name, topic).members.insert(id, member);
             }
@@ -63,6 +64,18 @@ impl ConsumerGroups {
             rebalance::<P>(subscription, &members, &ended, epoch);
         }
     }
+}
+
+/// A group has either native members or one Kafka coordinator, which joins once per topic (protocol G7).
+fn check_coordinator(name: &GroupName, group: &ConsumerGroup, new: &Member) -> Result<(), Refusal> {
+    let what = match (group.kafka_coordinator(), new.kafka_coordinator) {
+        (None, Some(_)) if !group.members.is_empty() => "the group has members that use Quorate's own protocol".into(),
+        (Some(node), joining) if joining != Some(node) || group.members.values().any(|m| m.topic == new.topic) => {
+            format!("the group's members are Kafka clients, which {node} coordinates")
+        }
+        _ => return Ok(()),
+    };
+    Err(refusal(Reason::GroupActive, what, name, "stop those members first; see `quorate group describe`"))
 }
 
 /// Grants the partitions that have no valid owner, and revokes those that must move. The successor of a revoked

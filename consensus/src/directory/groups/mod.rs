@@ -182,9 +182,9 @@ impl Directory {
     /// Checks whether a member may join now. A join that fails this check at apply is skipped.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`; `LIMIT_EXCEEDED`.
+    /// `UNKNOWN_TOPIC`; `LIMIT_EXCEEDED`; `GROUP_ACTIVE` if the group has another coordinator (protocol G7).
     pub fn check_join(&self, name: &GroupName, member: &Member) -> Result<(), Refusal> {
-        self.consumer_groups.check_join(name, live_topic(&self.topics, member.topic, name)?)
+        self.consumer_groups.check_join(name, live_topic(&self.topics, member.topic, name)?, member)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_proto::ids::{GroupEpoch, MemberId, PartitionNo, TopicId};
+use quorate_proto::ids::{GroupEpoch, MemberId, NodeId, PartitionNo, TopicId};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1;
 
@@ -31,6 +31,8 @@ pub struct Member {
     pub joined_at: LogTime,
     /// How long it may take to release a revoked partition.
     pub revoke_timeout: Duration,
+    /// Set if the member is a data node, which holds the topic for the Kafka clients that it coordinates (protocol G7).
+    pub kafka_coordinator: Option<NodeId>,
 }
 
 /// A group's use of one topic.
@@ -83,6 +85,12 @@ impl ConsumerGroup {
             }
         }
         grants
+    }
+
+    /// The data node that coordinates the group, if its members are Kafka clients.
+    #[must_use]
+    pub fn kafka_coordinator(&self) -> Option<NodeId> {
+        self.members.values().next()?.kafka_coordinator
     }
 
     /// Whether the group is empty, stable or rebalancing.

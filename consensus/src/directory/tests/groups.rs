@@ -15,7 +15,14 @@ fn name(group: usize) -> GroupName {
 
 fn member(topic: TopicId) -> Member {
     let (name, principal) = ("m".repeat(GROUP_NAME_MAX), "p".repeat(PRINCIPAL_MAX));
-    Member { name, principal, topic, joined_at: LogTime(i64::MAX), revoke_timeout: Duration::from_secs(300) }
+    Member {
+        name,
+        principal,
+        topic,
+        joined_at: LogTime(i64::MAX),
+        revoke_timeout: Duration::from_secs(300),
+        kafka_coordinator: None,
+    }
 }
 
 impl Fixture {

@@ -38,6 +38,7 @@ pub(crate) fn hello(node: u64, incarnation: u64) -> Hello {
         disk: DiskId(u128::from(node)),
         address: String::new(),
         peer_address: String::new(),
+        kafka_address: String::new(),
         fault_domain: format!("d{node}"),
         lock: LockProof { boot_id: "boot".to_owned(), dev: 1, ino: node },
         supervisor_hash: String::new(),
@@ -86,6 +87,7 @@ impl Fixture {
         let partitions = place_partitions(&self.0, &live, partitions).expect("three domains");
         let topic = TopicId(u128::from(self.0.next_group.get()));
         self.apply(CommandKind::CreateTopic {
+            partitioner: Default::default(),
             name: name.to_owned(),
             topic,
             partitions,
@@ -177,6 +179,7 @@ fn a_topic_needs_three_fault_domains_two_of_them_live() {
     assert_eq!(place_partitions(&fixture.0, &[NodeId(1)].into(), 1).expect_err("refused").reason, Reason::Degraded);
     let shared = vec![[NodeId(1), NodeId(1), NodeId(2)]];
     let kind = CommandKind::CreateTopic {
+        partitioner: Default::default(),
         name: "default/x".to_owned(),
         topic: TopicId(1),
         partitions: shared,
@@ -347,6 +350,7 @@ fn a_repeated_operation_changes_nothing() {
     let mut fixture = Fixture::new();
     fixture.cluster();
     let make = |topic| CommandKind::CreateTopic {
+        partitioner: Default::default(),
         name: "default/t".to_owned(),
         topic: TopicId(topic),
         partitions: vec![[NodeId(1), NodeId(2), NodeId(3)]],

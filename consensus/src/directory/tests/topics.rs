@@ -144,6 +144,7 @@ fn a_late_duplicate_of_a_topic_operation_changes_nothing() {
     let mut fixture = Fixture::new();
     fixture.cluster();
     let make = || CommandKind::CreateTopic {
+        partitioner: Default::default(),
         name: "default/t".to_owned(),
         topic: TopicId(9),
         partitions: vec![[NodeId(1), NodeId(2), NodeId(3)]],

@@ -41,6 +41,7 @@ pub(super) fn ms(n: u64) -> Duration {
 pub(super) fn assignment(node: u64) -> Assignment {
     Assignment {
         partition_count: 1,
+        partitioner: quorate_proto::slot::Partitioner::Xxh3,
         group: GROUP,
         replica: ReplicaId(10 + node),
         topic: "default/orders".into(),
@@ -104,6 +105,7 @@ pub(super) fn config(node: u64, incarnation: u64, limits: &NodeLimits) -> NodeCo
             disk: DiskId(node.into()),
             address: String::new(),
             peer_address: String::new(),
+            kafka_address: String::new(),
             fault_domain: String::new(),
             lock: LockProof::default(),
             supervisor_hash: String::new(),

@@ -7,6 +7,7 @@ use quorate_proto::control::{KeyWindowLimits, Retention, RetentionChange};
 use quorate_proto::ids::{GroupId, NodeId, TopicId};
 use quorate_proto::limits::{KEYS_MIN_FLOOR, NODE_KEYS_MAX};
 use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::slot::Partitioner;
 use quorate_proto::time::{BootTime, LogTime};
 
 use super::{feature_level, plan_token, rebuild};
@@ -29,6 +30,7 @@ pub struct NewTopic {
     pub id: TopicId,
     pub partitions: u32,
     pub retention: Retention,
+    pub partitioner: Partitioner,
 }
 
 /// The preview of a topic's deletion.
@@ -51,7 +53,7 @@ pub fn create<P: Policy>(
     call: AdminCall,
     disk: &DiskHealth,
     sessions: &Sessions,
-    NewTopic { name, id, partitions, retention }: NewTopic,
+    NewTopic { name, id, partitions, retention, partitioner }: NewTopic,
 ) -> Result<(), Refusal> {
     let subject = subject(&name);
     ctx.ensure_leading(&subject)?;
@@ -77,7 +79,8 @@ pub fn create<P: Policy>(
         placements
     };
     feature_level::finalize_before_first_topic(ctx);
-    ctx.propose_admin(call, CommandKind::CreateTopic { name, topic: id, partitions: placements, retention }, &subject)
+    let command = CommandKind::CreateTopic { name, topic: id, partitions: placements, retention, partitioner };
+    ctx.propose_admin(call, command, &subject)
 }
 
 pub fn alter<P: Policy>(

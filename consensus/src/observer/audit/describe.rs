@@ -2,6 +2,7 @@
 
 use quorate_proto::control::RetentionChange;
 use quorate_proto::ids::PartitionNo;
+use quorate_proto::slot::Partitioner;
 use quorate_proto::v1::AuditRecord;
 
 use crate::observer::event::AdminRequest;
@@ -12,9 +13,11 @@ pub fn describe(request: &AdminRequest) -> AuditRecord {
     let none = String::new;
     let (operation, subject, arguments) = match request {
         AdminRequest::Idempotent { request, .. } => return describe(request),
-        AdminRequest::CreateTopic { name, partitions, retention, .. } => {
+        AdminRequest::CreateTopic { name, partitions, retention, partitioner, .. } => {
             let settings = RetentionChange::from(Some((*retention).into()));
-            let arguments = format!("--partitions {partitions} {}", describe_settings(&settings));
+            let hash = (*partitioner != Partitioner::default()).then(|| format!("--partitioner {partitioner} "));
+            let hash = hash.unwrap_or_default();
+            let arguments = format!("--partitions {partitions} {hash}{}", describe_settings(&settings));
             ("topic create", name.clone(), arguments.trim_end().to_owned())
         }
         AdminRequest::AlterTopic { name, change, .. } => ("topic alter", name.clone(), describe_settings(change)),

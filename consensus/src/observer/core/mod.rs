@@ -19,7 +19,7 @@ use super::admin::topics::{self, DeletionPlan, PurgeTimers};
 use super::config::{ObserverConfig, StartError};
 use super::context::SharedState;
 use super::control::Controller;
-use super::groups::{self, GroupCoordinator};
+use super::groups::GroupCoordinator;
 use super::health::{DiskHealth, LeaderTransfer, RejoinBarrier};
 use super::log::DirectoryLog;
 use super::nodes::{ExitNotices, Registrar, Sessions};
@@ -230,7 +230,7 @@ impl<P: Policy> ObserverCore<P> {
     /// # Errors
     /// `NOT_LEADER`; `NEEDS_OPERATOR` while the directory must be rebuilt.
     pub fn list_groups(&self) -> Result<v1::ListGroupsResponse, Refusal> {
-        groups::list(&self.state, &self.sessions)
+        self.groups.list(&self.state, &self.sessions)
     }
 
     /// Describes a consumer group.

@@ -1,8 +1,10 @@
 //! Lists and describes consumer groups.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use quorate_proto::groups::GroupName;
-use quorate_proto::ids::MemberId;
+use quorate_proto::ids::{MemberId, NodeId};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
@@ -14,20 +16,31 @@ use crate::observer::context::SharedState;
 use crate::observer::nodes::Sessions;
 use crate::policy::Policy;
 
-/// Lists all groups.
-pub fn list<P: Policy>(state: &SharedState<P>, nodes: &Sessions) -> Result<v1::ListGroupsResponse, Refusal> {
-    ensure_serving(state, nodes)?;
-    let directory = state.directory();
-    let summary = |(name, group): (&GroupName, &ConsumerGroup)| v1::GroupSummary {
-        name: name.to_string(),
-        state: group.state().into(),
-        members: group.members.len() as u32,
-        topics: live_topics(directory, group).into_iter().map(|(topic, _)| topic.name.clone()).collect(),
-    };
-    Ok(v1::ListGroupsResponse { groups: directory.consumer_groups().iter().map(summary).collect() })
-}
-
 impl GroupCoordinator {
+    /// Lists all groups.
+    pub fn list<P: Policy>(&self, state: &SharedState<P>, nodes: &Sessions) -> Result<v1::ListGroupsResponse, Refusal> {
+        ensure_serving(state, nodes)?;
+        let directory = state.directory();
+        let summary = |(name, group): (&GroupName, &ConsumerGroup)| {
+            let clients = group.members.keys().flat_map(|id| self.kafka_members(name, *id));
+            let clients: BTreeSet<&Bytes> = clients.map(|client| &client.member_id).collect();
+            v1::GroupSummary {
+                name: name.to_string(),
+                state: group.state().into(),
+                members: if clients.is_empty() { group.members.len() } else { clients.len() } as u32,
+                topics: live_topics(directory, group).into_iter().map(|(topic, _)| topic.name.clone()).collect(),
+                kafka_coordinator: group.kafka_coordinator().map_or(0, NodeId::get),
+            }
+        };
+        Ok(v1::ListGroupsResponse { groups: directory.consumer_groups().iter().map(summary).collect() })
+    }
+
+    /// The Kafka clients that a member stands for. Empty for a native member.
+    fn kafka_members(&self, group: &GroupName, member: MemberId) -> &[v1::MemberDescription] {
+        let session = self.groups.get(group).and_then(|sessions| sessions.session(member));
+        session.map_or(&[], |session| session.kafka_members())
+    }
+
     /// Describes one group. Its members and topics are ordered by name.
     pub fn describe<P: Policy>(
         &self,
@@ -59,7 +72,16 @@ impl GroupCoordinator {
                 slow: session.map(|session| session.slow().to_vec()).unwrap_or_default(),
             }
         };
-        let mut members: Vec<v1::MemberDescription> = group.members.iter().map(member).collect();
+        let mut members = Vec::new();
+        for (id, joined) in &group.members {
+            let own = member((id, joined));
+            let with_topic =
+                |client: &v1::MemberDescription| v1::MemberDescription { topic: own.topic.clone(), ..client.clone() };
+            match self.kafka_members(&name, *id) {
+                [] => members.push(own),
+                clients => members.extend(clients.iter().map(with_topic)),
+            }
+        }
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let topic = |(topic, subscription): (&Topic, &Subscription)| v1::GroupTopic {
             topic: topic.name.clone(),
@@ -72,6 +94,7 @@ impl GroupCoordinator {
             state: group.state().into(),
             epoch: group.epoch.get(),
             members,
+            kafka_coordinator: group.kafka_coordinator().map_or(0, NodeId::get),
             topics: live_topics(directory, group).into_iter().map(topic).collect(),
         })
     }

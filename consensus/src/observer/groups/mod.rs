@@ -26,7 +26,6 @@ use quorate_proto::v1;
 
 pub use self::admin::{delete, ResetPlans};
 use self::clock::SessionClock;
-pub use self::describe::list;
 use self::group::GroupSessions;
 use self::request::ensure_serving;
 use super::context::Context;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_proto::access::PRINCIPAL_MAX;
 use quorate_proto::groups::{check_member_name, truncate, GroupName, REVOKE_TIMEOUT, REVOKE_TIMEOUT_MAX};
-use quorate_proto::ids::{ClusterId, MemberId, TopicId};
+use quorate_proto::ids::{ClusterId, MemberId, NodeId, TopicId};
 use quorate_proto::names::TopicName;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
@@ -64,7 +64,8 @@ pub(super) fn member<P: Policy>(
         return Err(super::busy("no data node has registered yet".to_owned()));
     }
     let topic = topic(ctx.directory(), &name, &identity.topic, &identity.topic_id)?.id;
-    Ok((name, id, Member { name: identity.name, principal, topic, joined_at: ctx.cluster_time(), revoke_timeout }))
+    let (joined_at, kafka_coordinator) = (ctx.cluster_time(), NodeId(identity.kafka_coordinator).non_zero());
+    Ok((name, id, Member { name: identity.name, principal, topic, joined_at, revoke_timeout, kafka_coordinator }))
 }
 
 /// Finds a topic that is not deleted. It must have the ID `id`, unless that is empty.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_proto::groups::{HEARTBEAT_INTERVAL, SESSION_TIMEOUT, SLOW_DELIVERIES_MAX};
+use quorate_proto::groups::{GROUP_MEMBERS_MAX, HEARTBEAT_INTERVAL, SESSION_TIMEOUT, SLOW_DELIVERIES_MAX};
 use quorate_proto::ids::{GroupEpoch, Ticket};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
@@ -60,6 +60,7 @@ pub(super) struct Session {
     held: BTreeSet<(u32, u64)>,
     lost: BTreeSet<(u32, u64)>,
     slow: Vec<v1::SlowDelivery>,
+    kafka_members: Vec<v1::MemberDescription>,
     /// When this leader first saw each open revocation, by the group epoch that made it.
     revoked_since: BTreeMap<GroupEpoch, BootTime>,
 }
@@ -76,6 +77,7 @@ impl Session {
             held: BTreeSet::new(),
             lost: BTreeSet::new(),
             slow: Vec::new(),
+            kafka_members: Vec::new(),
             revoked_since: BTreeMap::new(),
         }
     }
@@ -108,6 +110,9 @@ impl Session {
         self.lost = heartbeat.lost.iter().map(key).filter(|grant| current.contains(grant)).collect();
         self.seen_epoch = GroupEpoch(heartbeat.group_epoch);
         self.slow = heartbeat.slow.iter().take(SLOW_DELIVERIES_MAX).copied().collect();
+        if self.member.kafka_coordinator.is_some() {
+            self.kafka_members = heartbeat.kafka_members.into_iter().take(GROUP_MEMBERS_MAX).collect();
+        }
         self.last_heard = now;
         if let Some(stream) = &mut self.stream {
             (stream.sequence, stream.sent) = (heartbeat.sequence, None);
@@ -163,6 +168,11 @@ impl Session {
     /// The time since the latest heartbeat, or since this observer became the leader.
     pub fn silence(&self, now: BootTime) -> Duration {
         now.since(self.last_heard)
+    }
+
+    /// The Kafka clients that a coordinator has reported in its latest heartbeat.
+    pub fn kafka_members(&self) -> &[v1::MemberDescription] {
+        &self.kafka_members
     }
 
     /// The slow deliveries of the latest heartbeat.

@@ -63,6 +63,7 @@ fn create_wide(
     keys: Option<u32>,
 ) -> Result<(), quorate_proto::refusal::Refusal> {
     let ticket = cluster.send_admin(&AdminRequest::CreateTopic {
+        partitioner: Default::default(),
         name: "default/wide".to_owned(),
         partitions: 300,
         operation: OperationId(operation),

@@ -41,6 +41,8 @@ const QUEUE: usize = 64;
 pub enum Purpose {
     /// gRPC for applications and tools: half of the descriptors.
     Clients,
+    /// The Kafka protocol: a quarter.
+    Kafka,
     /// gRPC for other nodes: a sixteenth.
     Peers,
     /// HTTP/1.1 for Prometheus: a sixty-fourth.
@@ -51,6 +53,7 @@ impl Purpose {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Clients => "client",
+            Self::Kafka => "kafka",
             Self::Peers => "peer",
             Self::Metrics => "metrics",
         }
@@ -60,6 +63,7 @@ impl Purpose {
     fn limit(self) -> u64 {
         let share = match self {
             Self::Clients => 2,
+            Self::Kafka => 4,
             Self::Peers => 16,
             Self::Metrics => 64,
         };

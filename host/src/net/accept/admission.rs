@@ -63,7 +63,10 @@ impl Admission {
 
     /// Whether the greeting arrives. It is not consumed.
     async fn greeting(&self, socket: &TcpStream) -> bool {
-        let bytes = if self.purpose == Purpose::Metrics { 1 } else { HTTP2_PREFACE };
+        let bytes = match self.purpose {
+            Purpose::Clients | Purpose::Peers => HTTP2_PREFACE,
+            Purpose::Metrics | Purpose::Kafka => 1,
+        };
         loop {
             match socket.peek(&mut [0; HTTP2_PREFACE]).await {
                 Ok(0) | Err(_) => return false,
@@ -75,7 +78,7 @@ impl Admission {
 
     async fn authentication(&self, tls: &NodeTls, socket: TcpStream, address: SocketAddr, slot: ConnectionSlot) {
         let listener = match self.purpose {
-            Purpose::Clients => Listener::Clients,
+            Purpose::Clients | Purpose::Kafka => Listener::Clients,
             Purpose::Peers => Listener::Peers,
             Purpose::Metrics => Listener::Metrics,
         };

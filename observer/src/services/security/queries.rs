@@ -33,6 +33,7 @@ pub(super) fn who_am_i(policy: &AccessPolicy, caller: &Principal, method: Method
         Method::Certificate => "certificate",
         Method::Password => "password",
         Method::Jwt => "jwt",
+        Method::DataNode | Method::Forwarded => "forwarded",
     };
     v1::WhoAmIResponse {
         principal: caller.to_string(),

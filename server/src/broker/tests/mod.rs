@@ -67,6 +67,7 @@ fn node_with(limits: ClientLimits) -> Node {
     storage.open(GroupId(5));
     let assignment = Assignment {
         partition_count: 1,
+        partitioner: quorate_proto::slot::Partitioner::Xxh3,
         group: GroupId(5),
         replica: ReplicaId(1),
         topic: "default/orders".into(),

@@ -22,7 +22,14 @@ fn cursor() -> Cursor {
 /// A group with these members, whose only partition belongs to `owner`.
 fn group(members: &[u128], owner: u128) -> ConsumerGroup {
     let (name, principal, none) = (String::new(), String::new(), GroupEpoch::ZERO);
-    let member = Member { name, principal, topic: TOPIC, joined_at: LogTime::ZERO, revoke_timeout: Duration::ZERO };
+    let member = Member {
+        name,
+        principal,
+        topic: TOPIC,
+        joined_at: LogTime::ZERO,
+        revoke_timeout: Duration::ZERO,
+        kafka_coordinator: None,
+    };
     let owners = vec![Some(Ownership { member: MemberId(owner), epoch: GroupEpoch(1), revoked: None })];
     let used = Subscription { owners, reset_epoch: none, undoes: none, principal: String::new(), last_reset: None };
     let members = members.iter().map(|id| (MemberId(*id), member.clone())).collect();

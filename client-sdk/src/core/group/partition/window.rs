@@ -43,8 +43,11 @@ pub(super) struct Window {
 /// The approximate memory that a held record uses, in bytes.
 fn size_of_held(record: &ConsumerRecord) -> usize {
     let keys: usize = [&record.key, &record.idempotency_key].into_iter().flatten().map(bytes::Bytes::len).sum();
-    let headers: usize =
-        record.headers.iter().map(|header| size_of_val(header) + header.0.len() + header.1.len()).sum();
+    let headers: usize = record
+        .headers
+        .iter()
+        .map(|header| size_of_val(header) + header.0.len() + header.1.as_ref().map_or(0, |v| v.len()))
+        .sum();
     size_of::<Held>() + keys + headers + record.value.len()
 }
 

@@ -262,6 +262,31 @@ fn members_of_one_group_can_consume_different_topics() {
 }
 
 #[test]
+fn a_group_has_either_native_members_or_one_kafka_coordinator() {
+    let mut cluster = TestCluster::serving(2);
+    cluster.create_topic("default/u", 1, OperationId(2));
+    let join = |cluster: &mut TestCluster, id, node, topic: &str| {
+        let mut member = TestMember::new(id);
+        (member.identity.kafka_coordinator, member.identity.topic) = (node, topic.to_owned());
+        member.connect(cluster);
+        member
+    };
+    let (mut first, mut second) = (join(&mut cluster, 1, 2, "t"), join(&mut cluster, 2, 2, "u"));
+    assert_eq!((first.partitions(&cluster), second.partitions(&cluster)), (vec![0, 1], vec![0]));
+    for (id, node) in [(3, 0), (4, 2), (5, 3)] {
+        assert_eq!(join(&mut cluster, id, node, "t").error(&cluster), Some(Reason::GroupActive));
+    }
+    let client = v1::MemberDescription { name: "billing".to_owned(), ..Default::default() };
+    first.send(&mut cluster, MemberHeartbeat { kafka_members: vec![client], ..Default::default() });
+    assert_eq!(cluster.member_names(), ["billing", "m2"]);
+
+    first.close(&mut cluster, false);
+    second.close(&mut cluster, false);
+    assert_eq!(join(&mut cluster, 6, 0, "t").partitions(&cluster), [0, 1]);
+    assert_eq!(join(&mut cluster, 7, 2, "u").error(&cluster), Some(Reason::GroupActive));
+}
+
+#[test]
 fn a_join_that_exceeds_a_limit_only_at_apply_is_refused() {
     let mut cluster = TestCluster::serving(1);
     // Without data nodes, the test does not send a directory to each of them for every group.

@@ -70,6 +70,7 @@ pub fn hello(node: u64, incarnation: u64) -> Hello {
         disk: DiskId(u128::from(node)),
         address: format!("127.0.0.1:{node}"),
         peer_address: format!("127.0.0.1:9{node}"),
+        kafka_address: String::new(),
         fault_domain: format!("rack-{node}"),
         lock: LockProof { boot_id: "boot".to_owned(), dev: 1, ino: node },
         supervisor_hash: blake3::hash(SECRET.as_bytes()).to_hex().to_string(),
@@ -199,6 +200,7 @@ impl TestCluster {
         let ticket = self.ticket();
         let topic_id = TopicId(u128::from(ticket.get()) + 1_000);
         let request = AdminRequest::CreateTopic {
+            partitioner: Default::default(),
             name: name.to_owned(),
             partitions,
             operation,
