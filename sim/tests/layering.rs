@@ -14,6 +14,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("quorate-host", &["quorate-consensus", "quorate-tls", "quorate-proto"]),
     ("quorate-server", &["quorate-host", "quorate-consensus", "quorate-tls", "quorate-proto"]),
     ("quorate-observer", &["quorate-host", "quorate-consensus", "quorate-tls", "quorate-proto"]),
+    ("quorate-kafka", &["quorate-server", "quorate-host", "quorate-proto"]),
     ("quorate-client", &["quorate-tls", "quorate-proto"]),
     ("quorate-chaos", &["quorate-client", "quorate-tls", "quorate-proto"]),
     ("quorate-sim", &["quorate-consensus", "quorate-client", "quorate-proto"]),
@@ -22,6 +23,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &[
             "quorate-server",
             "quorate-observer",
+            "quorate-kafka",
             "quorate-chaos",
             "quorate-client",
             "quorate-host",

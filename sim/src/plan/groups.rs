@@ -10,6 +10,7 @@ use crate::rng::SimRng;
 /// Coverage counters that a batch of runs must hit.
 pub(super) const REQUIRED_COVERAGE: &[&str] = &[
     "members closed",
+    "members excluded by a Kafka coordinator",
     "members removed: stream_closed",
     "members removed: session_timeout",
     "revoke timeouts",

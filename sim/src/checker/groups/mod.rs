@@ -1,4 +1,4 @@
-//! Invariants of consumer groups (protocol G1 to G6). [`GroupCheckers`] passes each observation to the checkers that
+//! Invariants of consumer groups (protocol G1 to G7). [`GroupCheckers`] passes each observation to the checkers that
 //! need it.
 
 pub mod agreement;
@@ -135,6 +135,7 @@ impl GroupCheckers {
         }
         for (name, after) in groups.iter() {
             let before = previous.get(name).cloned().unwrap_or_default();
+            ownership::check_coordinator(now, name, after)?;
             self.stability.check(now, topic.id, &before, after)?;
             let holds =
                 |member, partition, epoch| after.members.contains_key(&member) && holds(member, partition, epoch);

@@ -1,8 +1,9 @@
 //! Invariant: a partition has one owner (protocol G1, G6). An epoch goes to one member, and epochs increase. A partition
 //! is not granted while a member of the group still holds it, unless that member's revoke timeout has passed.
+//! A Kafka coordinator shares its topic with no other member, and its group with no other node (protocol G7).
 //! [`stability`](super::stability) checks when a member may be removed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_consensus::directory::{ConsumerGroup, Ownership, Topic};
 use quorate_proto::groups::GroupName;
@@ -70,4 +71,18 @@ impl Grants {
         }
         Ok(())
     }
+}
+
+/// Checks that a Kafka coordinator is alone in its group.
+///
+/// # Errors
+/// The group has a native member or another coordinator too, or the coordinator has joined a topic twice.
+pub fn check_coordinator(now: Instant, name: &GroupName, group: &ConsumerGroup) -> Result<(), Violation> {
+    let members = || group.members.values();
+    let Some(node) = members().find_map(|member| member.kafka_coordinator) else { return Ok(()) };
+    let topics: BTreeSet<_> = members().filter(|m| m.kafka_coordinator == Some(node)).map(|m| m.topic).collect();
+    if topics.len() == group.members.len() {
+        return Ok(());
+    }
+    Err(Violation::new(NAME, now, format!("{node} coordinates {name}, which has other members: {:?}", group.members)))
 }

@@ -81,3 +81,13 @@ fn a_partition_moves_only_after_a_fault_of_its_owner_or_a_change_of_members() {
     sessions.on_absent(MemberId(1), Instant(11));
     assert!(sessions.check(NOW, TOPIC, &stable, &group(&[2], 2)).is_ok());
 }
+
+#[test]
+fn a_member_beside_a_kafka_coordinator_is_a_violation() {
+    let passes = |members: &[u128]| {
+        let mut group = group(members, 1);
+        group.members.entry(MemberId(1)).and_modify(|member| member.kafka_coordinator = Some(NodeId(3)));
+        ownership::check_coordinator(NOW, &cursor().group, &group).is_ok()
+    };
+    assert_eq!([passes(&[1]), passes(&[1, 2])], [true, false]);
+}

@@ -128,6 +128,9 @@ impl<P: Policy> World<P> {
             // Retention has deleted a requeued record.
             Reason::OffsetOutOfRange if self.retention().bytes.is_some() || self.retention().age.is_some() => {}
             Reason::UnknownTopic | Reason::StaleIncarnation if self.mode == Mode::RecreateTopic => {}
+            Reason::GroupActive if self.consumers.has_kafka_coordinators => {
+                self.coverage.count("members excluded by a Kafka coordinator");
+            }
             _ => self.check(Err(Violation::new(delivery::DRAINS, self.now, format!("a member failed: {refusal}")))),
         }
     }

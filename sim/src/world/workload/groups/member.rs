@@ -18,6 +18,7 @@ use super::application::{Application, MAX_DELIVERIES};
 use super::calls::{Caller, Calls};
 use super::ConsumerEvent;
 use crate::checker::groups::Cursor;
+use crate::hosts::CONSUMER_GROUPS;
 use crate::plan::Exit;
 use crate::time::{HostClock, Instant};
 use crate::world::{Event, World, OBSERVERS};
@@ -69,6 +70,7 @@ pub(super) struct Member {
     pub id: MemberId,
     pub group: GroupName,
     pub topic: Arc<TopicRoutes>,
+    is_kafka_coordinator: bool,
     pub core: GroupCore,
     pub application: Application,
     pub calls: Calls,
@@ -132,7 +134,9 @@ impl<P: Policy> World<P> {
         let id = MemberId(self.rng.next_u128());
         let mut core = GroupCore::new(config, group.clone(), Arc::clone(&topic), ClusterId(7), id, self.rng.next_u64());
         let application = Application::new(&mut core, self.rng.per_mille(400));
+        let may_coordinate = self.consumers.has_kafka_coordinators && group.as_str() == CONSUMER_GROUPS[1];
         let mut member = Member {
+            is_kafka_coordinator: may_coordinate && self.rng.per_mille(700),
             host,
             id,
             group,
@@ -226,7 +230,10 @@ impl<P: Policy> World<P> {
 
     fn member_effect(&mut self, member: &mut Member, effect: Effect) {
         match effect {
-            Effect::OpenStream { stream, address, heartbeat } => {
+            Effect::OpenStream { stream, address, mut heartbeat } => {
+                if let Some(identity) = heartbeat.identity.as_mut().filter(|_| member.is_kafka_coordinator) {
+                    identity.kafka_coordinator = member.host;
+                }
                 self.open_join_stream(member, stream, NodeId(address.parse().expect("an address is a node ID")));
                 self.send_heartbeat(member, stream, heartbeat);
             }

@@ -1,4 +1,4 @@
-//! Workload: consumer groups whose members run the SDK's production core (protocol G1 to G6).
+//! Workload: consumer groups whose members run the SDK's production core (protocol G1 to G7).
 //!
 //! - `member`: a member's process, which stands in for the SDK's shell. `application`: what it does with deliveries.
 //! - `join_streams`: its streams to the observers. `calls`: its requests to the data nodes, and how nodes serve them.
@@ -48,6 +48,8 @@ pub(crate) enum ConsumerEvent {
 pub(crate) struct GroupWorkload {
     hosts: BTreeMap<u64, MemberHost>,
     at_nodes: NodeCalls,
+    /// Most members of the second group join as Kafka coordinators, and so exclude each other (protocol G7).
+    has_kafka_coordinators: bool,
     /// The applied index at which the checkers last inspected each replica.
     checked: BTreeMap<(NodeId, GroupId), LogIndex>,
     /// Each partition's high watermark when the producer stopped. The groups must consume that much.
@@ -58,6 +60,7 @@ impl<P: Policy> World<P> {
     /// Schedules the members and the plan's actions.
     pub(crate) fn set_up_consumers(&mut self) {
         let Some(plan) = self.plan.consumers.clone() else { return };
+        self.consumers.has_kafka_coordinators = self.rng.per_mille(300);
         for (host, group) in MEMBER_HOSTS {
             let drift = self.plan.drift_ppm * *self.rng.pick(&[-1, 0, 1]);
             let clock = HostClock::new(self.rng.between(1_000_000_000_000, 9_000_000_000_000), drift);
