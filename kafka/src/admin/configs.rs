@@ -12,6 +12,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::ResponseError;
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::control::Retention;
+use quorate_proto::ids::NodeId;
 use quorate_proto::limits::BATCH_MAX;
 use quorate_proto::v1::admin_client::AdminClient;
 use quorate_proto::v1::directory_client::DirectoryClient;
@@ -26,6 +27,7 @@ pub(super) const REPLICAS: i16 = 3;
 
 const RETENTION_MS: &str = "retention.ms";
 const RETENTION_BYTES: &str = "retention.bytes";
+const ADVERTISED: &str = "advertised.listeners";
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// The settings of every topic.
 const FIXED: [(&str, &str); 6] = [
@@ -53,6 +55,7 @@ const BROKER: [(&str, &str); 8] = [
 const TOPIC_RESOURCE: i8 = 2;
 const BROKER_RESOURCE: i8 = 4;
 const FROM_TOPIC: i8 = 1;
+const FROM_FILE: i8 = 4;
 const FROM_DEFAULT: i8 = 5;
 const SET: i8 = 0;
 const DELETE: i8 = 1;
@@ -63,6 +66,24 @@ pub(super) struct Config {
     pub value: String,
     pub source: i8,
     pub is_read_only: bool,
+}
+
+impl Config {
+    /// The value of `config_type` (KIP-569): the type that the setting has in Kafka.
+    fn type_code(&self) -> i8 {
+        const BOOLEAN: i8 = 1;
+        const STRING: i8 = 2;
+        const INT: i8 = 3;
+        const LONG: i8 = 5;
+        const LIST: i8 = 7;
+        match self.name {
+            "cleanup.policy" | ADVERTISED => LIST,
+            name if name.contains("retention") => LONG,
+            _ if self.value.parse::<bool>().is_ok() => BOOLEAN,
+            _ if self.value.parse::<i32>().is_ok() => INT,
+            _ => STRING,
+        }
+    }
 }
 
 fn fixed((name, value): (&'static str, &str)) -> Config {
@@ -113,6 +134,7 @@ pub(crate) async fn describe_configs(call: &Call, request: DescribeConfigsReques
         let configs = configs.unwrap_or_default().into_iter().filter(is_wanted).map(|config| {
             DescribeConfigsResourceResult::default()
                 .with_name(config.name.into())
+                .with_config_type(config.type_code())
                 .with_value(Some(config.value.into()))
                 .with_read_only(config.is_read_only)
                 .with_config_source(config.source)
@@ -130,7 +152,7 @@ async fn describe(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec
     if resource.resource_type == BROKER_RESOURCE {
         let forbidden = |_| ResponseError::ClusterAuthorizationFailed;
         call.access().require(Right::Describe, Resource::Cluster).map_err(forbidden)?;
-        return Ok(BROKER.map(fixed).into());
+        return describe_broker(call, &resource.resource_name);
     }
     let request =
         &v1::DescribeTopicRequest { topic: topic_name(call, resource.resource_type, &resource.resource_name)? };
@@ -138,6 +160,20 @@ async fn describe(call: &Call, resource: &DescribeConfigsResource) -> Result<Vec
         response(DirectoryClient::new(channel).describe_topic(call.forward(request.clone())).await)
     });
     Ok(of_topic(described.await.map_err(KafkaError::of_topic)?.settings.unwrap_or_default()))
+}
+
+/// `id` is a node's ID, or empty for the defaults of all nodes.
+fn describe_broker(call: &Call, id: &str) -> Result<Vec<Config>, KafkaError> {
+    let mut configs = Vec::from(BROKER.map(fixed));
+    if !id.is_empty() {
+        let routes = call.cluster().routes();
+        let node = id.parse().ok().and_then(|id| routes.node(NodeId(id)));
+        let node = node.ok_or_else(|| KafkaError::new(ResponseError::InvalidRequest, "no node has this ID"))?;
+        let protocol = if call.broker().security().is_enabled() { "SSL" } else { "PLAINTEXT" };
+        configs
+            .push(Config { source: FROM_FILE, ..fixed((ADVERTISED, &format!("{protocol}://{}", node.kafka_address))) });
+    }
+    Ok(configs)
 }
 
 /// Replaces all settings, so a limit that the request omits is removed.
