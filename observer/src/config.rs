@@ -9,6 +9,7 @@ use quorate_consensus::timing::Timing;
 use quorate_host::config::{LoadedTls, TlsSettings};
 use quorate_host::security::{JwtSettings, Security};
 use quorate_host::space::Disks;
+use quorate_host::telemetry::LogFormat;
 use quorate_host::tls::Identity;
 use quorate_proto::access::Principal;
 use quorate_proto::address::check_address;
@@ -72,6 +73,8 @@ pub struct ObserverConfig {
     pub log_file: Option<PathBuf>,
     /// The log filter, in the syntax of `RUST_LOG`.
     pub log_filter: String,
+    /// The form of log lines: `text` or `json`.
+    pub log_format: LogFormat,
     /// The number of applied log entries between two snapshots of the directory.
     pub snapshot_entries: u64,
     /// Below this many free bytes, the observer transfers its leadership and refuses new topics (protocol B5).
@@ -112,6 +115,7 @@ impl Default for ObserverConfig {
             initial_admin: None,
             log_file: None,
             log_filter: String::from("info"),
+            log_format: LogFormat::Text,
             snapshot_entries: quorate_consensus::observer::SNAPSHOT_ENTRIES,
             disk_soft_bytes: thresholds.soft_bytes,
             disk_hard_bytes: thresholds.hard_bytes,

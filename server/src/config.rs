@@ -10,6 +10,7 @@ use quorate_consensus::timing::Timing;
 use quorate_host::config::{LoadedTls, TlsSettings};
 use quorate_host::security::{JwtSettings, Security};
 use quorate_host::space::Disks;
+use quorate_host::telemetry::LogFormat;
 use quorate_host::tls::Identity;
 use quorate_proto::address::check_address;
 use quorate_proto::ids::{ClusterId, NodeId};
@@ -119,6 +120,8 @@ pub struct ServerConfig {
     pub log_file: Option<PathBuf>,
     /// The log filter, in the syntax of `RUST_LOG`.
     pub log_filter: String,
+    /// The form of log lines: `text` or `json`.
+    pub log_format: LogFormat,
     /// Exit when the parent process exits. Used by `quorate dev`.
     pub die_with_parent: bool,
     /// Bytes of unanswered publishes per connection, across all its streams.
@@ -217,6 +220,7 @@ impl Default for ServerConfig {
             jwt: JwtSettings::default(),
             log_file: None,
             log_filter: String::from("info"),
+            log_format: LogFormat::Text,
             die_with_parent: false,
             connection_max_bytes: 16 << 20,
             queued_request_max_bytes: 32 << 20,

@@ -163,7 +163,7 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
     let is_node =
         matches!(command, Command::Server(_) | Command::Observer(observer::ObserverArgs { command: None, .. }));
     if let Some(filter) = global.client_log.as_ref().filter(|_| !is_node) {
-        quorate_host::telemetry::init_logs(&quorate_host::telemetry::LogTarget::Stderr, filter)
+        quorate_host::telemetry::init_logs(&quorate_host::telemetry::LogTarget::Stderr, filter, Default::default())
             .map_err(|error| CliError::usage(error.to_string()))?;
     }
     if !is_node

@@ -1,8 +1,8 @@
-//! The HTTP endpoint that Prometheus scrapes.
+//! The HTTP endpoint for Prometheus, and for liveness and readiness probes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -15,6 +15,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::refusal::{Reason, Refusal};
 
+use super::probes;
 use crate::listen::{ConnectionInfo, Incoming, MAX_HEADER_BYTES};
 use crate::security::Security;
 
@@ -22,6 +23,9 @@ use crate::security::Security;
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which histogram samples are folded into buckets, which bounds their memory.
 const UPKEEP: Duration = Duration::from_secs(5);
+
+/// Renders the metrics of this process.
+pub(super) static RECORDER: OnceLock<PrometheusHandle> = OnceLock::new();
 
 /// The labels of the partitions that are exported, each with the number of its guards.
 static EXPORTED: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());
@@ -80,17 +84,29 @@ fn without_removed_partitions(page: &str) -> String {
     page.split_inclusive('\n').filter(is_exported).collect()
 }
 
-/// Answers every authorized request with the metrics, for as long as the runtime lives.
+/// The series whose names start with one of `prefixes`, or all without any, in the Prometheus text format. It is empty if
+/// this process serves no metrics.
+pub async fn render_metrics(prefixes: Vec<String>) -> String {
+    let render = move || {
+        let page = without_removed_partitions(&RECORDER.get().map(PrometheusHandle::render).unwrap_or_default());
+        let is_wanted = |line: &&str| prefixes.is_empty() || prefixes.iter().any(|prefix| line.starts_with(prefix));
+        page.split_inclusive('\n').filter(is_wanted).collect()
+    };
+    // With many partitions, rendering is too slow for the thread that handles publishes.
+    tokio::task::spawn_blocking(render).await.unwrap_or_default()
+}
+
+/// Answers probes, and every other authorized request with the metrics, for as long as the runtime lives.
 pub(super) async fn serve(mut incoming: Incoming, recorder: PrometheusHandle, security: Security) {
     let mut upkeep = tokio::time::interval(UPKEEP);
     loop {
         tokio::select! {
             _ = upkeep.tick() => recorder.run_upkeep(),
             Some(Ok(connection)) = incoming.next() => {
-                let (recorder, security, info) = (recorder.clone(), security.clone(), connection.info().clone());
+                let (security, info) = (security.clone(), connection.info().clone());
                 let service = service_fn(move |request: Request<_>| {
                     let authorization = request.headers().get(AUTHORIZATION).cloned();
-                    respond(recorder.clone(), security.clone(), info.clone(), authorization)
+                    respond(probes::answer(request.uri().path()), security.clone(), info.clone(), authorization)
                 });
                 let io = TokioIo::new(connection);
                 let mut http = http1::Builder::new();
@@ -114,19 +130,22 @@ fn refuse(refusal: &Refusal) -> Response<String> {
 }
 
 async fn respond(
-    recorder: PrometheusHandle,
+    probe: Option<Result<(), &'static str>>,
     security: Security,
     connection: ConnectionInfo,
     authorization: Option<HeaderValue>,
 ) -> Result<Response<String>, Infallible> {
+    if let Some(result) = probe {
+        let mut response = Response::new(format!("{}\n", result.err().unwrap_or("ok")));
+        *response.status_mut() = if result.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        return Ok(response);
+    }
     // The labels name every topic and group.
     let access = security.authenticate(&connection, authorization.as_ref(), "/metrics").await;
     if let Err(refusal) = access.and_then(|access| access.require(Right::Describe, Resource::Cluster)) {
         return Ok(refuse(&refusal));
     }
-    // With many partitions, rendering is too slow for the thread that handles publishes.
-    let page = tokio::task::spawn_blocking(move || without_removed_partitions(&recorder.render())).await;
-    let mut response = Response::new(page.unwrap_or_default());
+    let mut response = Response::new(render_metrics(Vec::new()).await);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; version=0.0.4"));
     Ok(response)
 }

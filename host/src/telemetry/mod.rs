@@ -1,8 +1,9 @@
-//! Logging and Prometheus metrics. `endpoint.rs` serves the metrics, `rate_limit.rs` limits repeated log lines, and
-//! `certificates.rs` watches for expiry.
+//! Logging and Prometheus metrics. `endpoint.rs` serves the metrics, `probes.rs` judges liveness and readiness,
+//! `rate_limit.rs` limits repeated log lines, and `certificates.rs` watches for expiry.
 
 mod certificates;
 mod endpoint;
+mod probes;
 mod rate_limit;
 
 use std::fs::{File, OpenOptions};
@@ -16,6 +17,8 @@ use std::time::{Duration, Instant};
 use metrics::Unit;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 use quorate_tls::NodeTls;
+use serde::{Deserialize, Serialize};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::EnvFilter;
 
 use crate::listen::{self, ListenError};
@@ -23,7 +26,8 @@ use crate::security::Security;
 use rate_limit::RateLimitedFormat;
 
 pub use certificates::monitor_certificates;
-pub use endpoint::PartitionSeries;
+pub use endpoint::{render_metrics, PartitionSeries};
+pub use probes::report_readiness;
 
 /// Where log lines go.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +37,17 @@ pub enum LogTarget {
     Stderr,
     /// Appended to a file.
     File(PathBuf),
+}
+
+/// The form of log lines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// For people.
+    #[default]
+    Text,
+    /// One JSON object per line, with `timestamp`, `level`, `message` and the event's own fields.
+    Json,
 }
 
 /// Logging or metrics could not be started.
@@ -68,19 +83,25 @@ pub enum TelemetryError {
 ///
 /// # Errors
 /// The filter is invalid, or the file cannot be opened.
-pub fn init_logs(target: &LogTarget, filter: &str) -> Result<(), TelemetryError> {
+pub fn init_logs(target: &LogTarget, filter: &str, format: LogFormat) -> Result<(), TelemetryError> {
     let filter = EnvFilter::try_new(filter)
         .map_err(|error| TelemetryError::Filter { filter: filter.into(), reason: error.to_string() })?;
-    let format = tracing_subscriber::fmt::format().with_target(false);
-    // Drop lines that cannot be written. The default reports the failure on stderr, and panics if that fails too.
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false);
-    // `try_init` fails only if a subscriber is already installed, as in tests that run several nodes in one process.
-    let _ = match target {
-        LogTarget::Stderr => lines.event_format(RateLimitedFormat::new(format)).with_writer(io::stderr).try_init(),
+    let writer = match target {
+        LogTarget::Stderr => BoxMakeWriter::new(io::stderr),
         LogTarget::File(path) => {
             let file = LogFile::open(path).map_err(|source| TelemetryError::File { path: path.clone(), source })?;
-            let format = RateLimitedFormat::new(format.with_ansi(false));
-            lines.with_ansi(false).event_format(format).with_writer(Mutex::new(file)).try_init()
+            BoxMakeWriter::new(Mutex::new(file))
+        }
+    };
+    // Drop lines that cannot be written. The default reports the failure on stderr, and panics if that fails too.
+    let lines = tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false).with_writer(writer);
+    let lines = if *target == LogTarget::Stderr { lines } else { lines.with_ansi(false) };
+    let layout = tracing_subscriber::fmt::format().with_target(false);
+    // `try_init` fails only if a subscriber is already installed, as in tests that run several nodes in one process.
+    let _ = match format {
+        LogFormat::Text => lines.event_format(RateLimitedFormat::new(layout, format)).try_init(),
+        LogFormat::Json => {
+            lines.json().event_format(RateLimitedFormat::new(layout.json().flatten_event(true), format)).try_init()
         }
     };
     Ok(())
@@ -167,6 +188,7 @@ pub fn serve_metrics(
         .build_recorder();
     let handle = recorder.handle();
     metrics::set_global_recorder(recorder).map_err(|error| failed(&error))?;
+    endpoint::RECORDER.get_or_init(|| handle.clone());
     tokio::spawn(endpoint::serve(incoming, handle, security));
     Ok(bound)
 }
@@ -312,7 +334,7 @@ mod tests {
 
     #[test]
     fn an_invalid_filter_is_quoted_in_the_error() {
-        let error = init_logs(&LogTarget::Stderr, "quorate=loud").unwrap_err().to_string();
+        let error = init_logs(&LogTarget::Stderr, "quorate=loud", LogFormat::Text).unwrap_err().to_string();
         assert!(error.contains("`quorate=loud`"), "{error}");
     }
 

@@ -11,6 +11,8 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
+use super::LogFormat;
+
 /// Maximum number of lines per call site and window.
 const MAX_LINES: u32 = 20;
 /// Length of a window.
@@ -56,12 +58,13 @@ impl Window {
 #[derive(Debug)]
 pub(crate) struct RateLimitedFormat<F> {
     inner: F,
+    format: LogFormat,
     windows: Mutex<HashMap<Identifier, Window>>,
 }
 
 impl<F> RateLimitedFormat<F> {
-    pub(crate) fn new(inner: F) -> Self {
-        Self { inner, windows: Mutex::default() }
+    pub(crate) fn new(inner: F, format: LogFormat) -> Self {
+        Self { inner, format, windows: Mutex::default() }
     }
 }
 
@@ -82,10 +85,13 @@ where
             Verdict::Suppress => Ok(()),
             Verdict::Write { suppressed } => {
                 self.inner.format_event(ctx, writer.by_ref(), event)?;
-                if suppressed > 0 {
-                    writeln!(writer, "    ({suppressed} similar lines were suppressed)")?;
+                match self.format {
+                    _ if suppressed == 0 => Ok(()),
+                    LogFormat::Text => writeln!(writer, "    ({suppressed} similar lines were suppressed)"),
+                    LogFormat::Json => {
+                        writeln!(writer, r#"{{"message":"similar lines were suppressed","count":{suppressed}}}"#)
+                    }
                 }
-                Ok(())
             }
         }
     }
@@ -115,7 +121,7 @@ mod tests {
         let page = Buffer::default();
         let writer = page.clone();
         let lines = tracing_subscriber::fmt()
-            .event_format(RateLimitedFormat::new(tracing_subscriber::fmt::format()))
+            .event_format(RateLimitedFormat::new(tracing_subscriber::fmt::format(), LogFormat::Text))
             .with_writer(move || writer.clone())
             .finish();
         tracing::subscriber::with_default(lines, || {

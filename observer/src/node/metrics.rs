@@ -176,6 +176,7 @@ impl Metrics {
     ) {
         let directory = core.directory();
         self.refresh_groups(directory.consumer_groups());
+        quorate_host::telemetry::report_readiness(core.leader().map(drop).ok_or("the observers have no leader"));
         self.leader.set(if core.is_leading() { 1.0 } else { 0.0 });
         self.term.set(float(core.term().get()));
         self.sessions.set(float(sessions as u64));

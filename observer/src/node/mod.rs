@@ -55,7 +55,8 @@ pub fn run_observer(config: ObserverConfig) -> Result<ExitAction, ObserverError>
     install_abort_hook();
     config.validate()?;
     let target = config.log_file.clone().map_or(LogTarget::Stderr, LogTarget::File);
-    telemetry::init_logs(&target, &config.log_filter).map_err(|e| ObserverError::Config(e.to_string()))?;
+    telemetry::init_logs(&target, &config.log_filter, config.log_format)
+        .map_err(|e| ObserverError::Config(e.to_string()))?;
     raise_open_file_limit();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

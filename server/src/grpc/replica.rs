@@ -39,6 +39,8 @@ const MAX_DIGESTS_PER_MESSAGE: usize = 1_024;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Messages buffered for the client. Reading pauses when the buffer is full.
 const RESPONSE_QUEUE_LEN: usize = 4;
+/// Further prefixes in a request for metrics are ignored.
+const MAX_METRIC_PREFIXES: usize = 64;
 
 type ResponseSender = mpsc::Sender<Result<VerifyResponse, Status>>;
 
@@ -292,5 +294,12 @@ impl Replica for ReplicaService {
     async fn verify(&self, call: Request<v1::VerifyRequest>) -> Result<Response<Self::VerifyStream>, Status> {
         let responses = self.begin(&identity::caller(call.extensions())?, call.get_ref()).await.map_err(status)?;
         Ok(Response::new(Box::pin(responses)))
+    }
+
+    async fn metrics(&self, call: Request<v1::MetricsRequest>) -> Result<Response<v1::MetricsResponse>, Status> {
+        identity::caller(call.extensions())?.access.require(Right::Describe, Resource::Cluster).map_err(status)?;
+        let mut prefixes = call.into_inner().prefixes;
+        prefixes.truncate(MAX_METRIC_PREFIXES);
+        Ok(Response::new(v1::MetricsResponse { text: quorate_host::telemetry::render_metrics(prefixes).await }))
     }
 }

@@ -55,7 +55,8 @@ pub fn run_supervisor(config: &ServerConfig, child: &ChildCommand) -> Result<i32
     config.validate()?;
     // The node appends to the same file.
     let target = config.log_file.clone().map_or(LogTarget::Stderr, LogTarget::File);
-    telemetry::init_logs(&target, &config.log_filter).map_err(|e| ServerError::Config(e.to_string()))?;
+    telemetry::init_logs(&target, &config.log_filter, config.log_format)
+        .map_err(|e| ServerError::Config(e.to_string()))?;
     let exit_with = if config.die_with_parent { child::exit_with_parent()? } else { None };
     // The state file needs disk space too (protocol B5).
     config.disks()?.release_ballast_if_full().map_err(|e| ServerError::io("cannot release the ballast", e))?;

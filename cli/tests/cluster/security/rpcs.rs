@@ -140,6 +140,7 @@ fn sample(method: &str, described: &v1::TopicDescription, task: u64) -> (Bytes, 
         "Log.Resolve" => forbidden!(v1::ResolveRequest { partition, idempotency_key: id }),
         "Log.DescribeProducer" => forbidden!(v1::DescribeProducerRequest { partition, producer_id: id }),
         "Replica.Verify" => forbidden!(v1::VerifyRequest { partition }),
+        "Replica.Metrics" => forbidden!(v1::MetricsRequest {}),
         "Offsets.Claim" => {
             let grant = Some(v1::Grant { epoch: 99, ..Default::default() });
             forbidden!(v1::ClaimRequest { partition, group, grant, member: name() })

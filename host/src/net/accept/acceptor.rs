@@ -47,6 +47,8 @@ pub enum Purpose {
     Peers,
     /// HTTP/1.1 for Prometheus: a sixty-fourth.
     Metrics,
+    /// HTTP/1.1 for browsers: a sixteenth.
+    Console,
 }
 
 impl Purpose {
@@ -56,6 +58,7 @@ impl Purpose {
             Self::Kafka => "kafka",
             Self::Peers => "peer",
             Self::Metrics => "metrics",
+            Self::Console => "console",
         }
     }
 
@@ -64,7 +67,7 @@ impl Purpose {
         let share = match self {
             Self::Clients => 2,
             Self::Kafka => 4,
-            Self::Peers => 16,
+            Self::Peers | Self::Console => 16,
             Self::Metrics => 64,
         };
         (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / share).max(2)

@@ -65,7 +65,7 @@ impl Admission {
     async fn greeting(&self, socket: &TcpStream) -> bool {
         let bytes = match self.purpose {
             Purpose::Clients | Purpose::Peers => HTTP2_PREFACE,
-            Purpose::Metrics | Purpose::Kafka => 1,
+            Purpose::Metrics | Purpose::Kafka | Purpose::Console => 1,
         };
         loop {
             match socket.peek(&mut [0; HTTP2_PREFACE]).await {
@@ -80,7 +80,7 @@ impl Admission {
         let listener = match self.purpose {
             Purpose::Clients | Purpose::Kafka => Listener::Clients,
             Purpose::Peers => Listener::Peers,
-            Purpose::Metrics => Listener::Metrics,
+            Purpose::Metrics | Purpose::Console => Listener::Metrics,
         };
         let (mut stream, certificate) = match tls.accept(listener, socket).await {
             Ok(established) => established,

@@ -153,12 +153,20 @@ impl Shell {
         }
     }
 
-    /// Once a second: updates the gauges, and checks whether a suspect WAL can be trusted again.
+    fn readiness(&self) -> Result<(), &'static str> {
+        if self.lifecycle.is_stopping() {
+            return Err("stopping");
+        }
+        self.observers.any_open().then_some(()).ok_or("no observer is connected")
+    }
+
+    /// Once a second: updates the gauges and the probes, and checks whether a suspect WAL can be trusted again.
     fn sample_status(&mut self) {
         let now = self.clock.now();
         if !self.metrics.start_refresh(now) {
             return;
         }
+        quorate_host::telemetry::report_readiness(self.readiness());
         self.replicas.refresh_metrics(&self.core, now);
         self.group_lag.send_replace(self.replicas.sample_group_lag(&self.core, now));
         let (storage, tail_cache) = (self.replicas.storage(), self.replicas.tail_cache_bytes());
