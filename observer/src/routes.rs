@@ -41,7 +41,7 @@ pub struct RouteTable {
 #[derive(Clone, Debug, Default)]
 pub struct RouteFilter {
     /// Full names of the topics that the client has asked for; empty = all.
-    pub topics: Vec<String>,
+    pub topics: BTreeSet<String>,
     /// The caller. `None` in a plaintext cluster.
     pub principal: Option<Principal>,
 }
@@ -356,7 +356,7 @@ mod tests {
         };
         let (mut watchers, mut table) = (Watchers::default(), route_table(1, 1));
         table.nodes.insert(NodeId(1), v1::Node::default());
-        let filter = RouteFilter { topics: Vec::new(), principal: Some("alice".parse().unwrap()) };
+        let filter = RouteFilter { topics: BTreeSet::new(), principal: Some("alice".parse().unwrap()) };
         let mut routes = watchers.add(ClientInfo::default(), filter, &table);
         let mut received = || {
             let routes = routes.try_recv().ok()?;
@@ -391,7 +391,7 @@ mod tests {
     async fn a_watcher_gets_the_whole_table_first_and_is_dropped_if_slow() {
         let mut watchers = Watchers::default();
         let first = route_table(1, 1);
-        let filter = RouteFilter { topics: vec!["default/a".to_owned()], principal: None };
+        let filter = RouteFilter { topics: ["default/a".to_owned()].into(), principal: None };
         let mut reader = watchers.add(ClientInfo::default(), filter, &first);
         let _idle = watchers.add(ClientInfo::default(), RouteFilter::default(), &first);
         let got = reader.recv().await.expect("the whole table");

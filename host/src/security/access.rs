@@ -16,8 +16,8 @@ use super::Enforcer;
 const GRANTS_MAX: usize = 256;
 /// A call's name is truncated to this many bytes.
 const OPERATION_MAX: usize = 100;
-/// The wall clock can jump, so an expiry time is compared with it at least this often.
-const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// A token is checked at least this often, because its key can be withdrawn and the wall clock can jump.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How a caller has authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +101,12 @@ impl Access {
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.0.address
+    }
+
+    /// The caller's address for the audit log. For a forwarded call, it also names the data node.
+    #[must_use]
+    pub fn origin(&self) -> String {
+        self.0.login.via().map_or_else(|| self.address().to_string(), |via| format!("{} via {via}", self.address()))
     }
 
     /// Whether the caller has a right now. Use it to filter lists: a denial is not reported, and a right is not

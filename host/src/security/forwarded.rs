@@ -10,8 +10,9 @@ use std::sync::Arc;
 use quorate_proto::refusal::{Reason, Refusal};
 use tonic::codegen::http::HeaderValue;
 
+use super::layer::certificate_holder;
 use super::login::{not_ready, Login};
-use super::{Access, Method, Security};
+use super::{Access, Security};
 use crate::listen::ConnectionInfo;
 
 /// Its value is [`DATA_NODE`], or the client's address and principal with a space between them.
@@ -84,6 +85,7 @@ pub(super) fn access(
         return Err(not_ready());
     }
     // Reserved names do not parse, so a node cannot act with the powers of a recovery certificate.
-    let login = Login::new(principal.parse().map_err(|_| forbidden())?, Method::Forwarded);
+    let via = format!("{} at {}", certificate_holder(connection), connection.address());
+    let login = Login::forwarded(principal.parse().map_err(|_| forbidden())?, via);
     Ok(Access::new(Arc::clone(enforcer), login, address, path))
 }

@@ -66,6 +66,9 @@ struct Key {
     id: Option<String>,
     key: DecodingKey,
     algorithms: Vec<Algorithm>,
+    jwk: Jwk,
+    /// Logins hold weak references to it, and end when the key is removed from the file.
+    presence: Arc<()>,
 }
 
 impl Key {
@@ -77,7 +80,13 @@ impl Key {
             algorithms.retain(|algorithm| Algorithm::try_from(named).is_ok_and(|named| named == *algorithm));
         }
         let signs = jwk.common.public_key_use.as_ref().is_none_or(|usage| *usage == PublicKeyUse::Signature);
-        (signs && !algorithms.is_empty()).then(|| Self { id: jwk.common.key_id.clone(), key, algorithms })
+        (signs && !algorithms.is_empty()).then(|| Self {
+            id: jwk.common.key_id.clone(),
+            key,
+            algorithms,
+            jwk: jwk.clone(),
+            presence: Arc::default(),
+        })
     }
 }
 
@@ -123,8 +132,8 @@ impl JwtVerifier {
         self.keys.read().unwrap_or_else(PoisonError::into_inner).version
     }
 
-    /// Returns the token's principal and expiry time. The error never quotes the token.
-    pub(super) fn verify(&self, token: &str) -> Result<(Principal, SystemTime), &'static str> {
+    /// Returns the token's principal, its expiry time and the presence of its key. The error never quotes the token.
+    pub(super) fn verify(&self, token: &str) -> Result<(Principal, SystemTime, Weak<()>), &'static str> {
         let header = jsonwebtoken::decode_header(token).map_err(|_| "it is not a signed JWT")?;
         let mut validation = Validation::new(header.alg);
         validation.set_issuer(&[&self.settings.issuer]);
@@ -136,16 +145,18 @@ impl JwtVerifier {
         let is_named = |key: &&Key| header.kid.is_none() || key.id.is_none() || key.id == header.kid;
         let mut result = Err("no key of the issuer matches its `kid` and `alg`");
         for key in keys.keys.iter().filter(is_named).filter(|key| key.algorithms.contains(&header.alg)) {
-            result = jsonwebtoken::decode::<Claims>(token, &key.key, &validation).map_err(|error| explain(&error));
+            let decoded = jsonwebtoken::decode::<Claims>(token, &key.key, &validation);
+            result =
+                decoded.map(|token| (token.claims, Arc::downgrade(&key.presence))).map_err(|error| explain(&error));
             if !matches!(result, Err(WRONG_SIGNATURE)) {
                 break;
             }
         }
-        let Claims { sub, exp } = result?.claims;
+        let (Claims { sub, exp }, key) = result?;
         let expires = Duration::try_from_secs_f64(exp).ok().and_then(|exp| UNIX_EPOCH.checked_add(exp));
         let expires = expires.filter(|expires| *expires > SystemTime::now()).ok_or(EXPIRED)?;
         let principal = format!("{}{sub}", self.settings.principal_prefix).parse().ok().filter(|_| !sub.is_empty());
-        Ok((principal.ok_or("its `sub` is not a valid principal")?, expires))
+        Ok((principal.ok_or("its `sub` is not a valid principal")?, expires, key))
     }
 }
 
@@ -170,10 +181,15 @@ fn follow(path: &Path, verifier: &Weak<JwtVerifier>) {
     loop {
         std::thread::sleep(RELOAD_INTERVAL);
         let Some(verifier) = verifier.upgrade() else { return };
-        let problem = KeySet::read(path, verifier.keys_version() + 1).map(|new| {
+        let problem = KeySet::read(path, verifier.keys_version() + 1).map(|mut new| {
             let mut keys = verifier.keys.write().unwrap_or_else(PoisonError::into_inner);
             if keys.json != new.json {
                 tracing::info!(keys = new.keys.len(), "reloaded the JWT issuer's keys");
+                for key in &mut new.keys {
+                    if let Some(same) = keys.keys.iter().find(|old| old.jwk == key.jwk) {
+                        key.presence = Arc::clone(&same.presence);
+                    }
+                }
                 *keys = new;
             }
         });

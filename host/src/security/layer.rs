@@ -63,13 +63,15 @@ impl SecurityLayer {
     async fn admit(&self, path: &str, headers: &HeaderMap, connection: &ConnectionInfo) -> Result<Admitted, Status> {
         let requirement = (self.requirement)(path);
         match requirement {
-            Some(Requirement::Public) => return Ok(Admitted::WithoutCaller),
+            Some(Requirement::Public) if connection.admit_public_call() => return Ok(Admitted::WithoutCaller),
+            Some(Requirement::Public) => return Err(Status::resource_exhausted("too many calls without credentials")),
             Some(Requirement::Node) => return self.check_node(path, connection).map(|()| Admitted::WithoutCaller),
             _ => {}
         }
         let access = if let Some(forwarded) = headers.get(forwarded::HEADER) {
             self.check_node(path, connection)?;
-            forwarded::access(&self.security, forwarded, connection, path).map_err(status)?
+            let access = forwarded::access(&self.security, forwarded, connection, path);
+            access.inspect_err(|refusal| self.report(connection, path, refusal)).map_err(status)?
         } else {
             self.security.authenticate(connection, headers.get(header::AUTHORIZATION), path).await.map_err(status)?
         };
@@ -83,15 +85,32 @@ impl SecurityLayer {
     }
 
     fn check_node(&self, path: &str, connection: &ConnectionInfo) -> Result<(), Status> {
-        let Some(enforcer) = &self.security.0 else { return Ok(()) };
-        let (reason, caller) = match connection.certificate().map(|certificate| &certificate.identity.subject) {
+        let reason = match connection.certificate().map(|certificate| &certificate.identity.subject) {
+            _ if !self.security.is_enabled() => return Ok(()),
             Ok(Subject::Node(_)) => return Ok(()),
-            Ok(other) => (Reason::Forbidden, other.to_string()),
-            Err(_) => (Reason::Unauthenticated, "unknown".to_owned()),
+            Ok(_) => Reason::Forbidden,
+            Err(_) => Reason::Unauthenticated,
         };
-        let refusal = Refusal::new(reason, "only a data node may make this call", caller, "use the node's certificate");
-        enforcer.denials.report(&refusal.subject, connection.address(), path, &refusal);
+        let what = "only a data node may make this call";
+        let refusal = Refusal::new(reason, what, certificate_holder(connection), "use the node's certificate");
+        self.report(connection, path, &refusal);
         Err(status(refusal))
+    }
+
+    /// Reports a denial under the name in the connection's certificate.
+    fn report(&self, connection: &ConnectionInfo, path: &str, refusal: &Refusal) {
+        if let Some(enforcer) = self.security.0.as_ref().filter(|_| refusal.reason != Reason::Busy) {
+            enforcer.denials.report(&certificate_holder(connection), connection.address(), path, refusal);
+        }
+    }
+}
+
+/// A user is named as its principal, so that a search of the audit log finds it.
+pub(super) fn certificate_holder(connection: &ConnectionInfo) -> String {
+    match connection.certificate().map(|certificate| &certificate.identity.subject) {
+        Ok(Subject::User(name)) => name.to_string(),
+        Ok(other) => other.to_string(),
+        Err(_) => super::login::UNKNOWN.to_owned(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Turns a certificate or an `authorization` header into a principal.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use aws_lc_rs::digest::{digest, SHA256};
@@ -38,11 +38,23 @@ pub(super) struct Login {
     expires: Option<SystemTime>,
     /// For a password: the salt of its verifier, which changes with the password.
     salt: Option<Bytes>,
+    /// For a token: it lives as long as the issuer's key that has signed the token.
+    signing_key: Option<Weak<()>>,
+    /// For a forwarded call: the data node that vouches for the caller.
+    via: Option<String>,
 }
 
 impl Login {
     pub(super) fn new(principal: Principal, method: Method) -> Self {
-        Self { principal, method, expires: None, salt: None }
+        Self { principal, method, expires: None, salt: None, signing_key: None, via: None }
+    }
+
+    pub(super) fn forwarded(principal: Principal, via: String) -> Self {
+        Self { via: Some(via), ..Self::new(principal, Method::Forwarded) }
+    }
+
+    pub(super) fn via(&self) -> Option<&str> {
+        self.via.as_deref()
     }
 
     /// A user who has proved to know the password of `verifiers`.
@@ -71,6 +83,9 @@ impl Login {
         let name = self.principal.as_str();
         if self.expires.is_some_and(|expires| expires <= SystemTime::now()) {
             return Err(unauthenticated(name, "the credentials have expired", "get new ones, and retry"));
+        }
+        if self.signing_key.as_ref().is_some_and(|key| key.strong_count() == 0) {
+            return Err(unauthenticated(name, "the key that signed the token has been withdrawn", "get a new token"));
         }
         let current_salt = || policy?.verifiers(name).map(|verifiers| &verifiers.sha256.salt);
         if self.salt.is_some() && self.salt.as_ref() != current_salt() {
@@ -183,7 +198,9 @@ impl Logins {
         let no_issuer = || unauthenticated(UNKNOWN, "this cluster accepts no tokens", "configure [jwt] on its servers");
         let (jwt, token) = (self.jwt.clone().ok_or_else(no_issuer)?, token.to_owned());
         self.verify(address, None, move || match jwt.verify(&token) {
-            Ok((principal, expires)) => Ok(Login { expires: Some(expires), ..Login::new(principal, Method::Jwt) }),
+            Ok((principal, expires, key)) => {
+                Ok(Login { expires: Some(expires), signing_key: Some(key), ..Login::new(principal, Method::Jwt) })
+            }
             Err(why) => Err(unauthenticated(UNKNOWN, format!("the token is invalid: {why}"), "get a new token")),
         })
         .await

@@ -49,6 +49,9 @@ use crate::listen::ConnectionInfo;
 use denials::Denials;
 use login::Logins;
 
+/// The maximum size of a request to the health service, which needs no credentials.
+pub const HEALTH_REQUEST_MAX: usize = 1 << 10;
+
 /// The security state of one process. Clones are cheap. The default is that of a plaintext cluster, in which every
 /// caller is anonymous and may do anything.
 #[derive(Clone, Debug, Default)]

@@ -3,7 +3,7 @@
 //! Both use the same users, limits on failed logins and audit log as a password in a gRPC call. They exist only in a
 //! cluster with TLS, so PLAIN never travels in clear text. Like Kafka, SCRAM has no channel binding.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use aws_lc_rs::{constant_time, digest, hmac};
 use base64::prelude::{Engine, BASE64_STANDARD};
@@ -17,9 +17,6 @@ use crate::listen::ConnectionInfo;
 
 /// The call's name in the audit log.
 const OPERATION: &str = "kafka.SaslAuthenticate";
-
-/// Derives a stable salt for an unknown user, so that the first answer does not reveal which users exist.
-static DECOY_KEY: LazyLock<hmac::Key> = LazyLock::new(|| hmac::Key::new(hmac::HMAC_SHA256, &random_bytes()));
 
 /// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,7 +134,7 @@ impl SaslExchange {
         let (salt, iterations) = match verifiers.as_ref().map(|verifiers| self.mechanism.verifier(verifiers).1) {
             Some(verifier) => (BASE64_STANDARD.encode(&verifier.salt), verifier.iterations),
             None => {
-                let decoy = hmac::sign(&DECOY_KEY, format!("{} {user}", self.mechanism.name()).as_bytes());
+                let decoy = hmac::sign(&decoy_key(policy), format!("{} {user}", self.mechanism.name()).as_bytes());
                 (BASE64_STANDARD.encode(&decoy.as_ref()[..SALT_LEN]), ITERATIONS)
             }
         };
@@ -173,6 +170,15 @@ impl SaslExchange {
         };
         self.enforcer.logins.verify(self.connection.address().ip(), Some(name.as_str()), check).await
     }
+}
+
+/// Derives the salts of unknown users, so that the first answer does not reveal which users exist. They must be the same
+/// on every node, so the key comes from a secret in the policy. Without any password, there is nothing to hide.
+fn decoy_key(policy: &AccessPolicy) -> hmac::Key {
+    let verifiers = policy.principals().iter().find_map(|principal| policy.verifiers(principal.as_str()));
+    let secret = verifiers.map(|verifiers| &verifiers.sha512.server_key[..]).unwrap_or_default();
+    // The server key itself signs messages whose text a client influences, so use a key that is derived from it.
+    hmac::Key::new(hmac::HMAC_SHA256, digest::digest(&digest::SHA256, secret).as_ref())
 }
 
 /// A client may not act as another user than the one that it authenticates as.

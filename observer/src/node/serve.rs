@@ -63,7 +63,7 @@ pub(super) fn start(services: Services<'_>) {
         .add_service(GroupsService::server(core.clone()))
         .add_service(SecurityService::server(core.clone()))
         .add_service(SessionService::server(core))
-        .add_service(health_service)
+        .add_service(health_service.max_decoding_message_size(quorate_host::security::HEALTH_REQUEST_MAX))
         .add_service(reflection().build_v1().expect("the generated descriptors are valid"))
         .add_service(reflection().build_v1alpha().expect("the generated descriptors are valid"));
     let mut ended = closing.clone();

@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request as Call, Response, Status};
 
-use super::{audit, describe, explain, split, tasks, CoreHandle, Request, MAX_MESSAGE_BYTES};
+use super::{audit, describe, explain, split, tasks, CoreHandle, Request, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES};
 use crate::routes::{ClientInfo, RouteFilter, PROTOCOL_VERSION};
 
 /// The number of failovers listed if the request has no limit.
@@ -41,8 +41,8 @@ impl DirectoryService {
         let directory = DirectoryServer::new(service.clone());
         let admin = AdminServer::new(service);
         (
-            directory.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES),
-            admin.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES),
+            directory.max_decoding_message_size(MAX_REQUEST_BYTES).max_encoding_message_size(MAX_RESPONSE_BYTES),
+            admin.max_decoding_message_size(MAX_REQUEST_BYTES).max_encoding_message_size(MAX_RESPONSE_BYTES),
         )
     }
 
@@ -50,7 +50,7 @@ impl DirectoryService {
         let refuse = |reason, what: String, action: &str| Err(Refusal::new(reason, what, self.core.subject(), action));
         let cluster = self.core.config.cluster();
         if !request.cluster_id.is_empty() && ClusterId::from_hex(&request.cluster_id) != Some(cluster) {
-            let what = format!("this is cluster {cluster}, not {}", request.cluster_id);
+            let what = format!("this is cluster {cluster}, not {:.64}", request.cluster_id);
             return refuse(Reason::ClusterMismatch, what, "check the addresses of the observers");
         }
         if request.protocol_version < PROTOCOL_VERSION {
@@ -61,7 +61,7 @@ impl DirectoryService {
                 "set protocol_version to the version that the client supports, or upgrade the client",
             );
         }
-        let topics = request.topics.iter().map(|name| full_name(name)).collect::<Result<Vec<_>, _>>()?;
+        let topics = request.topics.iter().map(|name| full_name(name)).collect::<Result<_, _>>()?;
         let (reply, watching) = oneshot::channel();
         let principal = access.watch_policy().map(|_| access.principal().clone());
         self.core.try_send(Request::Watch(
@@ -235,7 +235,7 @@ pub(super) fn parse_operation_id(name: &str, bytes: &Bytes) -> Result<OperationI
 pub(super) fn full_name(text: &str) -> Result<String, Refusal> {
     text.parse::<TopicName>().map(|name| name.to_string()).map_err(|error| {
         let action = "use 1 to 200 characters from A-Z a-z 0-9 . _ -, optionally prefixed by `namespace/`";
-        Refusal::new(Reason::InvalidArgument, error.to_string(), format!("topic {text}"), action)
+        Refusal::new(Reason::InvalidArgument, error.to_string(), format!("topic {text:.400}"), action)
     })
 }
 

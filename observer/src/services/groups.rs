@@ -62,6 +62,16 @@ impl GroupsService {
         access.require(Right::Manage, Resource::Group(&request.group))?;
         access.require(Right::Describe, Resource::Topic(&request.topic))?;
         if request.plan.is_empty() {
+            // A new group takes one of the topic's group slots and can hold back its retention, as a consumer does.
+            let (group, topic_id) = (request.group.clone(), request.topic_id.clone());
+            let uses_topic = self.core.query(move |core, _, now| match core.describe_group(now, &group) {
+                Ok(found) => Ok(found.topics.iter().any(|used| used.topic_id == topic_id)),
+                Err(refusal) if refusal.reason == Reason::UnknownGroup => Ok(false),
+                Err(refusal) => Err(refusal),
+            });
+            if !uses_topic.await?? && !access.allows(Right::Manage, Resource::Topic(&request.topic)) {
+                access.require(Right::Consume, Resource::Topic(&request.topic))?;
+            }
             let (reply, planned) = oneshot::channel();
             self.core.try_send(Request::PlanGroupReset(Box::new(request), reply))?;
             return self.core.await_reply(planned).await?;
@@ -120,6 +130,7 @@ async fn open_stream(
         if identity.kafka_coordinator != 0 && !access.is_data_node() {
             let what = "only a data node may coordinate Kafka clients";
             let refusal = Refusal::new(Reason::Forbidden, what, access.principal().as_str(), "unset kafka_coordinator");
+            access.report(&refusal);
             return Err(status(refusal));
         }
     }

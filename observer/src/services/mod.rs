@@ -34,8 +34,10 @@ pub use session::SessionService;
 use crate::config::ObserverConfig;
 use crate::event::ShellEvent;
 
-/// The maximum size of a message of the public services.
-pub const MAX_MESSAGE_BYTES: usize = 5 << 20;
+/// The maximum size of a response of `Directory` and `Admin`.
+pub const MAX_RESPONSE_BYTES: usize = 5 << 20;
+/// The maximum size of their requests. The largest is a list of topics to watch.
+pub const MAX_REQUEST_BYTES: usize = 32 << 10;
 /// The timeout for the event loop's reply. An observer that has lost its majority may never reply.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which a full mailbox is polled for capacity.
@@ -99,7 +101,7 @@ impl CoreHandle {
 
     /// Sends an administrative request to the core and waits for its outcome.
     async fn admin(&self, access: &Access, request: AdminRequest) -> Result<(), Refusal> {
-        let caller = Caller { principal: access.principal().to_string(), address: access.address().to_string() };
+        let caller = Caller { principal: access.principal().to_string(), address: access.origin() };
         let (reply, done) = oneshot::channel();
         self.try_send(Request::Admin(caller, request, reply))?;
         self.await_reply(done).await?.map_err(|refusal| self.with_leader_address(refusal))

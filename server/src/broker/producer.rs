@@ -6,6 +6,7 @@ use quorate_proto::ids::ProducerId;
 use quorate_proto::refusal::Refusal;
 
 use super::core_request::CoreRequest;
+use super::refusals::report_denial;
 use super::request::{entry_name, Caller, PartitionRef};
 use super::Broker;
 
@@ -24,7 +25,8 @@ impl Broker {
         let group = view.assignment.group;
         let principal = entry_name(caller.access.principal().as_str());
         let request = |reply| CoreRequest::DescribeProducer { group, producer, principal, reply };
-        let report = self.call_core(&view, request).await?;
+        let report =
+            self.call_core(&view, request).await.inspect_err(|refusal| report_denial(&caller.access, refusal))?;
         self.check_fence(&view, report.term)?;
         Ok(report)
     }

@@ -14,7 +14,7 @@ use quorate_proto::time::BootTime;
 use tokio::sync::oneshot;
 
 use super::core_request::{CoreRequest, PublishReply, Receipt};
-use super::refusals::{node_busy, BUSY_DELAY};
+use super::refusals::{node_busy, report_denial, BUSY_DELAY};
 use super::request::{entry_name, Caller, PartitionRef, DEFAULT_TIMEOUT};
 use super::Broker;
 use crate::limits::{QuotaAccount, QuotaExceeded, QuotaPermit};
@@ -72,11 +72,12 @@ impl Broker {
         if !self.backend.core.try_send(CoreRequest::Publish { publish, reply, queued }) {
             return Err(busy());
         }
-        outcome.await.unwrap_or_else(|_| {
+        let outcome = outcome.await.unwrap_or_else(|_| {
             let what = "the node shut down before the batch's outcome was known";
             let action = "retry at the leader with the same producer ID and sequence; duplicates are detected";
             Err(Refusal::new(Reason::Handoff, what, group.to_string(), action).with_unknown_outcome())
-        })
+        });
+        outcome.inspect_err(|refusal| report_denial(&caller.access, refusal))
     }
 
     /// Opens an ordered sequence of publishes, such as one client stream.
@@ -121,6 +122,10 @@ impl Publisher<'_> {
         let queued = self.caller.connection.socket.pause_during(broker.queued_publishes.acquire(request.cost())).await;
         match self.admit(request, arrived_at) {
             Ok((publish, quota)) => {
+                let access = self.caller.access.clone();
+                let on_outcome = move |outcome: Result<Receipt, Refusal>| {
+                    on_outcome(outcome.inspect_err(|refusal| report_denial(&access, refusal)));
+                };
                 // `queued` bounds what this adds to the mailbox.
                 broker.backend.core.send(CoreRequest::Publish {
                     publish,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_host::security::Access;
 use quorate_proto::control::Role;
 use quorate_proto::ids::NodeId;
 use quorate_proto::names::TopicName;
@@ -18,6 +19,13 @@ const LEADERSHIP_DELAY: Duration = Duration::from_millis(100);
 const ASSIGNMENT_DELAY: Duration = Duration::from_millis(500);
 /// Retry delay after a storage error. A leader with damaged files has stepped down by then (protocol B6).
 const STORAGE_DELAY: Duration = Duration::from_millis(500);
+
+/// Passes the core's refusal to the audit log if it denies access, as it does for another principal's producer.
+pub(super) fn report_denial(access: &Access, refusal: &Refusal) {
+    if refusal.reason == Reason::Forbidden {
+        access.report(refusal);
+    }
+}
 
 pub(super) fn node_busy(subject: String) -> Refusal {
     Refusal::new(Reason::Busy, "the node's request queue is full", subject, "retry after the delay")

@@ -60,6 +60,7 @@ async fn serve(
                     continue;
                 }
             };
+        super::record_count::check(&bytes).inspect_err(|_| responses.cancel(cost))?;
         let request = v1::PublishRequest::decode(bytes).inspect_err(|_| responses.cancel(cost));
         let request = request.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let (tag, responses) = (request.tag, Arc::clone(responses));

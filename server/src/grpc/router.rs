@@ -29,6 +29,7 @@ use crate::broker::Broker;
 const FETCH: &str = "/quorate.v1.Log/Fetch";
 const SUBSCRIBE: &str = "/quorate.v1.Log/Subscribe";
 const PUBLISH: &str = "/quorate.v1.Log/Publish";
+const PUBLISH_ONCE: &str = "/quorate.v1.Log/PublishOnce";
 /// Maximum size of a request to `Offsets`. A commit that changes all of a group's progress is smaller.
 const COMMIT_MESSAGE_MAX: usize = 1 << 20;
 
@@ -91,6 +92,9 @@ async fn call_unary(
         Decoded::Refused(_, busy) => return Err(status(*busy)),
     };
     drop(messages);
+    if head.uri.path() == PUBLISH_ONCE {
+        super::record_count::check(&message)?;
+    }
     let Ok(response) = service.call(http::Request::from_parts(head, encoder::request_body(message))).await;
     Ok(response)
 }

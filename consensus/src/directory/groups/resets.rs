@@ -156,7 +156,8 @@ fn describe_reset(reset: &v1::GroupReset) -> String {
     let offset = |offset: Option<u64>| offset.map_or_else(|| "none".to_owned(), |offset| offset.to_string());
     let moves =
         reset.partitions.iter().map(|p| format!("{}: {} -> {}", p.partition, offset(p.before), offset(p.after)));
-    format!("offsets by partition: {}", bounded_list(moves))
+    // Only the partitions know the old offsets for certain. They record them for `quorate trace`.
+    format!("offsets by partition: {} (old offsets as the caller read them)", bounded_list(moves))
 }
 
 /// Joins the items with commas, and only counts those beyond [`AUDIT_LIST_BYTES`].

@@ -22,6 +22,9 @@ use crate::net::failure_log;
 /// Reading pauses after this many bytes until the client has authenticated. This bounds what HTTP/2 buffers for it.
 pub(super) const UNAUTHENTICATED_BYTES: usize = 128 << 10;
 
+/// A connection that has not authenticated is closed after this many calls that need no credentials.
+const UNAUTHENTICATED_CALLS: u8 = 32;
+
 /// The states of a connection. It leaves `UNAUTHENTICATED` once, and never changes again.
 const UNAUTHENTICATED: u8 = 0;
 const AUTHENTICATED: u8 = 1;
@@ -37,6 +40,7 @@ struct Shared {
     certificate: Result<PeerCertificate, NoIdentity>,
     cache: OnceLock<Box<dyn Any + Send + Sync>>,
     state: AtomicU8,
+    public_calls: AtomicU8,
     /// These three are woken when the state changes.
     reader: AtomicWaker,
     writer: AtomicWaker,
@@ -65,8 +69,8 @@ impl ConnectionInfo {
 
     fn new(address: SocketAddr, is_tls: bool, certificate: Result<PeerCertificate, NoIdentity>) -> Self {
         let state = AtomicU8::new(if is_tls && certificate.is_err() { UNAUTHENTICATED } else { AUTHENTICATED });
-        let (cache, reader, writer, settled) = Default::default();
-        Self(Arc::new(Shared { address, is_tls, certificate, cache, state, reader, writer, settled }))
+        let (cache, public_calls, reader, writer, settled) = Default::default();
+        Self(Arc::new(Shared { address, is_tls, certificate, cache, state, public_calls, reader, writer, settled }))
     }
 
     /// The client's IP address and port.
@@ -108,6 +112,16 @@ impl ConnectionInfo {
     /// certificate with an identity lifts them from the start.
     pub fn mark_authenticated(&self) {
         self.settle(AUTHENTICATED);
+    }
+
+    /// Counts a call that needs no credentials. Returns false, and closes the connection, if the client has not
+    /// authenticated and has made too many. Each open call takes far more memory than its bytes on the wire.
+    pub(crate) fn admit_public_call(&self) -> bool {
+        let count = |calls| (calls < UNAUTHENTICATED_CALLS).then_some(calls + 1);
+        if self.0.public_calls.fetch_update(SeqCst, SeqCst, count).is_err() {
+            self.close_if_unauthenticated();
+        }
+        self.0.state.load(SeqCst) != CLOSED
     }
 
     /// A value that lives as long as the connection, such as the last login.
@@ -255,5 +269,22 @@ impl AsyncWrite for Accepted {
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check_writable(context)?;
         with_stream!(self, stream => stream.poll_shutdown(context))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_connection_without_credentials_is_closed_after_many_public_calls() {
+        let admitted = |authenticates| {
+            let connection = ConnectionInfo::tls(([127, 0, 0, 1], 1).into(), Err(NoIdentity::NoCertificate));
+            if authenticates {
+                connection.mark_authenticated();
+            }
+            (0..1_000).filter(|_| connection.admit_public_call()).count()
+        };
+        assert_eq!([admitted(false), admitted(true)], [UNAUTHENTICATED_CALLS.into(), 1_000]);
     }
 }

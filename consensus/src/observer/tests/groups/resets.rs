@@ -80,7 +80,14 @@ fn a_reset_sets_the_previewed_offsets_and_is_audited_once() {
         .skip(1)
         .map(|r| [&*r.operation, &r.principal, &r.effect])
         .collect();
-    assert_eq!(audit, [["group reset", "ops", "offsets by partition: 0: 5 -> 50, 1: none -> 100"]]);
+    assert_eq!(
+        audit,
+        [[
+            "group reset",
+            "ops",
+            "offsets by partition: 0: 5 -> 50, 1: none -> 100 (old offsets as the caller read them)"
+        ]]
+    );
     assert_eq!(execute(&mut cluster, &reset), Err(Reason::PlanStale), "a plan is executed only once");
     let grant = TestMember::join(&mut cluster, 1).grants(&cluster)[0];
     assert!(grant.reset_epoch == cluster.directives()[0][0].reset_epoch.get() && grant.epoch > grant.reset_epoch);
