@@ -122,10 +122,10 @@ def message_class(name):
     raise KeyError(name)
 
 
-def batch(values, producer_id=-1, epoch=-1, sequence=-1):
+def batch(values, producer_id=-1, epoch=-1, sequence=-1, idempotency_key=None):
     builder = DefaultRecordBatchBuilder(2, 0, False, producer_id, epoch, sequence, 1 << 30)
     for offset, value in enumerate(values):
-        builder.append(offset, None, None, value, [])
+        builder.append(offset, None, None, value, [(KEY_HEADER, idempotency_key)] if idempotency_key else [])
     return bytes(builder.build())
 
 

@@ -36,10 +36,10 @@ def healthy_cluster():
     until("all nodes to be up", lambda: all(node["health"] == "up" for node in data_nodes().values()))
 
 
-def kill(node_id):
-    """Kills a node, and waits until its supervisor has restarted it."""
+def kill(node_id, how=signal.SIGKILL):
+    """Ends a node's process, and waits until it has been restarted."""
     pid = data_nodes()[node_id]["pid"]
-    os.kill(pid, signal.SIGKILL)
+    os.kill(pid, how)
     until("the restart", lambda: (node := data_nodes()[node_id])["pid"] != pid and node["health"] == "up")
 
 
@@ -128,6 +128,15 @@ def test_no_record_fails_in_a_handoff():
     for step in range(3):
         quorate("leader", "handoff", f"{topic}/0", "--to", f"node-{(first + step) % 3 + 1}")
         load.progress()
+    load.stop_and_audit()
+    assert load.failed == []
+
+
+def test_a_planned_restart_repeats_no_record_even_without_idempotence():
+    topic = create_topic()
+    load = Load(topic, 1, **{"enable.idempotence": False, "max.in.flight": 1})
+    kill(leader_of(topic)[0], signal.SIGTERM)
+    load.progress()
     load.stop_and_audit()
     assert load.failed == []
 

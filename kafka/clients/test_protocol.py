@@ -86,6 +86,40 @@ def test_a_producer_that_abandons_batches_and_keeps_its_epoch_is_not_stuck():
         assert [node.produce(topic, after_gap), node.produce(topic, batch([b"c"], 42, 0, 11))] == [(0, 1), (0, 2)]
 
 
+def test_the_sequence_numbers_of_a_rejected_batch_may_be_used_again_or_skipped():
+    topic = create_topic()
+    with Connection(leader_of(topic)[1]) as node:
+        send = lambda sequence, key, value: node.produce(topic, batch([value], 43, 0, sequence, key))
+        assert send(0, b"a", b"1") == (0, 0)
+        assert [send(1, b"a", b"2")[0] for _ in range(2)] == [KafkaError.INVALID_RECORD] * 2
+        assert [send(1, b"b", b"3") for _ in range(2)] == [(0, 1)] * 2
+        assert send(2, b"a", b"4")[0] == KafkaError.INVALID_RECORD
+        assert send(3, b"c", b"5") == (0, 2)
+
+
+def test_announced_requests_that_never_arrive_block_no_producer():
+    topic = create_topic()
+    _, address = leader_of(topic)
+    stalled = [Connection(address) for _ in range(20)]
+    for connection in stalled:
+        connection.socket.sendall(struct.pack(">ih", 8 << 20, 0))
+    with Connection(address) as node:
+        # The node closes the stalled connections after 30 s.
+        node.socket.settimeout(20)
+        assert node.produce(topic, batch([bytes(900_000)]))[0] == 0
+
+
+def test_a_partition_is_read_once_however_often_a_fetch_names_it():
+    topic, wanted = create_topic(), message_class("FetchRequest").FetchTopic
+    with Connection(leader_of(topic)[1]) as node:
+        node.produce(topic, batch([b"v"]))
+        partitions = [wanted.FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1000)] * 3
+        response = node.call("Fetch", 4, max_bytes=10_000, topics=[wanted(topic=topic, partitions=partitions)])
+        assert [found.error_code for found in response.responses[0].partitions] == [0] + [
+            KafkaError.INVALID_REQUEST
+        ] * 2
+
+
 def bomb(topic):
     """A Produce request of 200 KiB whose records decompress to 200 MiB."""
     packer = zlib.compressobj(9, wbits=31)

@@ -111,6 +111,19 @@ def test_a_wrong_password_is_refused_and_audited(mechanism):
     audited(user, "kafka.SaslAuthenticate", "UNAUTHENTICATED")
 
 
+def test_scram_does_not_reveal_whether_a_user_exists():
+    def salts(user):
+        for address in os.environ["KAFKA_BOOTSTRAP"].split(","):
+            with connection(address) as node:
+                node.call("SaslHandshake", 1, mechanism="SCRAM-SHA-256")
+                yield bytes(node.call("SaslAuthenticate", 1, auth_bytes=f"n,,n={user},r=x".encode()).auth_bytes).split(
+                    b",", 1
+                )[1]
+
+    (known,), (unknown,) = set(salts(new_user())), set(salts("nobody"))
+    assert len(known) == len(unknown)
+
+
 def test_nothing_but_the_login_is_answered_without_credentials():
     metadata = message_class("MetadataRequest")(topics=None)
     with Connection() as plaintext:
@@ -153,7 +166,7 @@ def test_admin_requests_are_audited_under_the_name_of_the_client():
     name = unique("topic")
     user = new_user(("manage", "--topic", name))
     create_topic(name=name, **by_password(user))
-    audited(user, name, "create")
+    audited(user, name, "create", "via node")
 
 
 def test_a_revocation_stops_a_connected_client(topic):

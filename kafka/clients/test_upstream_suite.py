@@ -34,27 +34,12 @@ from unittest.mock import Mock as ExternalService
 
 SpawnedService = None
 """
-# The suite creates more partitions than fit into `node_keys_max` with the default key window. Its producer tests rely
-# on the broker to create their topics.
+# The producer tests rely on the broker to create their topics.
 CONFTEST = """
-import os
-import subprocess
-
 import pytest
 from kafka import KafkaProducer
 
 from test.integration import fixtures
-
-create_topics = fixtures.create_topics
-
-
-def create_with_small_key_window(broker, topics, *args, **options):
-    create_topics(broker, topics, *args, **options)
-    for topic in topics:
-        subprocess.run([os.environ["QUORATE"], "topic", "alter", topic, "--keys", "10000"], check=True)
-
-
-fixtures.create_topics = create_with_small_key_window
 
 
 @pytest.fixture(autouse=True)

@@ -1,5 +1,6 @@
 //! What every request handler is given.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use kafka_protocol::protocol::StrBytes;
@@ -7,8 +8,10 @@ use kafka_protocol::ResponseError;
 use quorate_host::security::{Access, Forwarded};
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::groups::GroupName;
+use quorate_proto::ids::GroupId;
 use quorate_proto::names::{BadTopicName, TopicName};
 use quorate_server::broker::{Broker, Caller, PartitionRef};
+use quorate_server::limits::ByteSemaphore;
 use uuid::Uuid;
 
 use crate::cluster::{Cluster, Topic};
@@ -21,6 +24,8 @@ pub(crate) struct Listener {
     pub cluster: Arc<Cluster>,
     pub cluster_id: StrBytes,
     pub coordinator: Arc<Coordinator>,
+    /// Memory for unusually large requests that are being received. Stalling them does not affect any other request.
+    pub large_requests: ByteSemaphore,
 }
 
 /// One request of an authenticated client.
@@ -110,4 +115,16 @@ impl Call {
 /// A partition of a topic that a request has named.
 pub(crate) fn partition_of(topic: &FoundTopic, number: i32) -> Result<PartitionRef, KafkaError> {
     topic.clone()?.partition(number).ok_or_else(|| ResponseError::UnknownTopicOrPartition.into())
+}
+
+/// The partitions that one request has named. Repeating one must not multiply the work.
+#[derive(Default)]
+pub(crate) struct NamedPartitions(HashSet<Option<GroupId>>);
+
+impl NamedPartitions {
+    /// Like [`partition_of`], but refuses a partition that was named before.
+    pub fn add(&mut self, topic: &FoundTopic, number: i32) -> Result<PartitionRef, KafkaError> {
+        let partition = partition_of(topic, number)?;
+        self.0.insert(partition.group).then_some(partition).ok_or_else(|| ResponseError::InvalidRequest.into())
+    }
 }

@@ -9,13 +9,13 @@ use quorate_proto::refusal::{Reason, Refusal};
 pub struct KafkaError {
     /// Decides whether the client retries.
     pub kind: ResponseError,
-    /// For humans.
-    pub message: String,
+    /// For humans. Clones share it, because one error can apply to thousands of partitions.
+    pub message: StrBytes,
 }
 
 impl KafkaError {
     pub(crate) fn new(kind: ResponseError, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into() }
+        Self { kind, message: StrBytes::from_string(message.into()) }
     }
 
     pub(crate) fn code(&self) -> i16 {
@@ -23,7 +23,7 @@ impl KafkaError {
     }
 
     pub(crate) fn text(&self) -> Option<StrBytes> {
-        Some(self.message.clone().into())
+        Some(self.message.clone())
     }
 
     fn from_refusal(kind: ResponseError, refusal: &Refusal) -> Self {

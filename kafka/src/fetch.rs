@@ -16,7 +16,7 @@ use quorate_server::broker::{self, FetchFormat, FetchPayload, PartitionRef, Wate
 use quorate_server::limits::ResponseReservation;
 use tokio::time::{sleep_until, timeout_at, Instant};
 
-use crate::call::{partition_of, Call, FoundTopic};
+use crate::call::{Call, FoundTopic, NamedPartitions};
 use crate::error::KafkaError;
 use crate::wire::records;
 
@@ -78,6 +78,8 @@ impl Cursor {
 struct Collector<'a> {
     call: &'a Call,
     cursors: Vec<Cursor>,
+    requested_bytes: usize,
+    /// At most `requested_bytes`, and less when memory is short.
     max_bytes: usize,
     bytes: usize,
     reservations: Vec<ResponseReservation>,
@@ -110,8 +112,14 @@ impl Collector<'_> {
     async fn read_available(&mut self) {
         let (call, mut next, mut give_up_at) = (self.call, 0, None);
         let (mut reads, mut promised) = (FuturesUnordered::new(), 0);
+        if self.bytes == 0 {
+            // The whole response gets the share of the node's memory that a single read would.
+            self.max_bytes = call.caller.connection.responses.reserve(self.requested_bytes as u64).bytes();
+        }
         loop {
-            while next < self.cursors.len() && reads.len() < CONCURRENT_READS {
+            // The first read runs alone, so that the exemption from the limits goes to the first partition in order.
+            let concurrent = if self.bytes == 0 { 1 } else { CONCURRENT_READS };
+            while next < self.cursors.len() && reads.len() < concurrent {
                 let bytes_left = self.max_bytes.saturating_sub(self.bytes + promised);
                 if bytes_left == 0 {
                     break;
@@ -134,9 +142,11 @@ impl Collector<'_> {
                 Ok(response) => self.add(position, requested, response),
                 Err(refusal) => self.cursors[position].partition = Err(KafkaError::of_partition(refusal)),
             }
-            if self.bytes > 0 {
-                give_up_at.get_or_insert_with(|| Instant::now() + STRAGGLER_TIMEOUT);
+            if self.bytes > 0 && *give_up_at.get_or_insert(Instant::now() + STRAGGLER_TIMEOUT) < Instant::now() {
+                return;
             }
+            // A read from the tail cache never waits, and would keep other connections from running.
+            tokio::task::consume_budget().await;
         }
     }
 
@@ -161,8 +171,15 @@ pub(crate) async fn fetch(call: &Call, request: FetchRequest) -> (FetchResponse,
     }
     let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0);
     let max_bytes = size(request.max_bytes).clamp(1, RESPONSE_MAX);
-    let mut collector = Collector { call, cursors: Vec::new(), max_bytes, bytes: 0, reservations: Vec::new() };
-    let mut topics: Vec<FoundTopic> = Vec::new();
+    let mut collector = Collector {
+        call,
+        cursors: Vec::new(),
+        requested_bytes: max_bytes,
+        max_bytes,
+        bytes: 0,
+        reservations: Vec::new(),
+    };
+    let (mut topics, mut named) = (Vec::<FoundTopic>::new(), NamedPartitions::default());
     for wanted in &request.topics {
         let topic = match call.version {
             TOPIC_ID_VERSION.. => call.topic_by_id(Right::Consume, wanted.topic_id),
@@ -170,7 +187,7 @@ pub(crate) async fn fetch(call: &Call, request: FetchRequest) -> (FetchResponse,
         };
         collector.cursors.extend(wanted.partitions.iter().map(|wanted| Cursor {
             index: wanted.partition,
-            partition: partition_of(&topic, wanted.partition),
+            partition: named.add(&topic, wanted.partition),
             offset: Offset(wanted.fetch_offset.cast_unsigned()),
             max_bytes: size(wanted.partition_max_bytes),
             watermarks: Watermarks { low: Offset(u64::MAX), high: Offset(u64::MAX) },

@@ -32,6 +32,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesOrdered, StreamExt};
 use kafka_protocol::ResponseError;
+use quorate_server::limits::ByteSemaphore;
 use quorate_server::KafkaListener;
 
 pub use wire::records::IDEMPOTENCY_KEY_HEADER;
@@ -52,7 +53,14 @@ pub fn serve(KafkaListener { mut incoming, broker, config, tls }: KafkaListener)
     let initial_delay = Duration::from_millis(config.kafka_initial_rebalance_delay_ms);
     let coordinator = Coordinator::start(Arc::clone(&cluster), initial_delay);
     let mut closing = broker.closing();
-    let listener = Arc::new(Listener { broker, cluster, cluster_id: config.cluster().to_string().into(), coordinator });
+    let large_requests = ByteSemaphore::new(broker.limits().node_request_bytes);
+    let listener = Arc::new(Listener {
+        large_requests,
+        broker,
+        cluster,
+        cluster_id: config.cluster().to_string().into(),
+        coordinator,
+    });
     tokio::spawn(async move {
         loop {
             tokio::select! {
@@ -73,6 +81,7 @@ async fn in_order<T, F: Future>(parts: impl IntoIterator<Item = T>, process: imp
     let mut results = Vec::new();
     for part in parts {
         results.push(process(part).await);
+        tokio::task::consume_budget().await;
     }
     results
 }

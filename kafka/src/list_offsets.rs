@@ -14,7 +14,7 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_server::broker::{FetchFormat, FetchPayload, FetchRequest, ListedOffset, OffsetSpec, PartitionRef};
 
-use crate::call::{partition_of, Call, FoundTopic};
+use crate::call::{partition_of, Call, NamedPartitions};
 use crate::cluster::leader_epoch;
 use crate::error::KafkaError;
 use crate::wire::records::timestamp;
@@ -22,6 +22,7 @@ use crate::{concurrently, in_order};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
+const EARLIEST_LOCAL: i64 = -4;
 /// A search by time starts this long before the requested time, in case the producer's clock was ahead.
 const CLOCK_SKEW_MS: i64 = 1_000;
 /// A search by time makes at most this many reads of this many bytes.
@@ -30,28 +31,29 @@ const SEARCH_READ_BYTES: usize = 1 << 20;
 const LEADER_EPOCH_VERSION: i16 = 4;
 
 pub(crate) async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
-    let topics = in_order(request.topics, |wanted| async move {
-        let topic = &call.topic(Right::Describe, &wanted.name);
-        let partitions = concurrently(wanted.partitions, |wanted| async move {
-            let answer = list_offset(call, topic, wanted.partition_index, wanted.timestamp).await;
+    let (mut named, mut topics) = (NamedPartitions::default(), Vec::new());
+    for wanted in request.topics {
+        let topic = call.topic(Right::Describe, &wanted.name);
+        let parts: Vec<_> =
+            wanted.partitions.into_iter().map(|part| (named.add(&topic, part.partition_index), part)).collect();
+        let partitions = concurrently(parts, |(partition, wanted)| async move {
+            let answer = async { list_offset(call, partition?, wanted.timestamp).await }.await;
             let failed = |error: KafkaError| ListOffsetsPartitionResponse::default().with_error_code(error.code());
             answer.unwrap_or_else(failed).with_partition_index(wanted.partition_index)
         });
-        ListOffsetsTopicResponse::default().with_partitions(partitions.await).with_name(wanted.name)
-    });
-    ListOffsetsResponse::default().with_topics(topics.await)
+        topics.push(ListOffsetsTopicResponse::default().with_partitions(partitions.await).with_name(wanted.name));
+    }
+    ListOffsetsResponse::default().with_topics(topics)
 }
 
 async fn list_offset(
     call: &Call,
-    topic: &FoundTopic,
-    index: i32,
+    partition: PartitionRef,
     time_ms: i64,
 ) -> Result<ListOffsetsPartitionResponse, KafkaError> {
-    let partition = partition_of(topic, index)?;
     let spec = match time_ms {
         LATEST => OffsetSpec::Latest,
-        EARLIEST => OffsetSpec::Earliest,
+        EARLIEST | EARLIEST_LOCAL => OffsetSpec::Earliest,
         0.. => OffsetSpec::AtTime(LogTime((time_ms - CLOCK_SKEW_MS).max(0).saturating_mul(1_000))),
         _ => return Err(ResponseError::UnsupportedVersion.into()),
     };
@@ -101,6 +103,8 @@ async fn search(
             return Ok(None);
         }
         request.offset = response.next_offset;
+        drop((records, response.reservation));
+        tokio::task::yield_now().await;
     }
     Ok(last)
 }

@@ -39,10 +39,19 @@ fn confluent_kafka_loses_and_repeats_nothing_when_nodes_are_killed() {
     run_clients(&cluster(), &["test_faults.py"]);
 }
 
+fn secure_cluster() -> Cluster {
+    Cluster::start_with(LaunchOptions { secure: true, ..binary().into() }, "never").unwrap_or_else(|e| panic!("{e}"))
+}
+
 #[test]
 fn kafka_clients_authenticate_and_are_authorized() {
-    let launch = LaunchOptions { secure: true, ..binary().into() };
-    run_clients(&Cluster::start_with(launch, "never").unwrap_or_else(|e| panic!("{e}")), &["test_security.py"]);
+    run_clients(&secure_cluster(), &["test_security.py"]);
+}
+
+#[test]
+#[ignore = "long: installs four more clients"]
+fn other_kafka_clients_log_in() {
+    run_clients(&secure_cluster(), &["test_other_logins.py"]);
 }
 
 #[test]

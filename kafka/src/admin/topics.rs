@@ -20,6 +20,9 @@ use crate::in_order;
 
 /// The observers' limit. It is repeated here for `validate_only`, and for Kafka's own error.
 const PARTITIONS_MAX: i32 = 1_024;
+/// The key window of a new topic. Nodes reserve memory for it, and few Kafka producers use idempotency keys, so it is a
+/// tenth of the usual one.
+const KEYS_MIN: u32 = 100_000;
 /// How long a request waits for its changes to appear in this node's routes.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -76,6 +79,7 @@ async fn create_topic(
         return Err(KafkaError::new(ResponseError::InvalidReplicationFactor, "every partition has 3 replicas"));
     }
     let settings = configs::settings(wanted.configs.iter().map(|config| (&*config.name, config.value.as_deref())))?;
+    let settings = v1::TopicSettings { keys_min: Some(KEYS_MIN), ..settings };
     if validate_only {
         call.access().require(Right::Manage, Resource::NewTopic(&topic)).map_err(KafkaError::of_topic)?;
         return match call.cluster().routes().topic(&wanted.name) {

@@ -15,7 +15,7 @@ pub(super) struct Response {
     /// Empty if the request has no response.
     pub frame: Bytes,
     /// The memory of fetched records, which is held until they have been written.
-    pub _reservations: Vec<ResponseReservation>,
+    pub reservations: Vec<ResponseReservation>,
 }
 
 impl Response {
@@ -30,7 +30,7 @@ pub(super) async fn answer(call: Call, to: Envelope, body: Body) -> Result<Respo
     match body {
         Body::Fetch(request) => {
             let (response, reservations) = fetch::fetch(call, request).await;
-            Ok(Response { _reservations: reservations, ..Response::new(to, &response)? })
+            Ok(Response { reservations, ..Response::new(to, &response)? })
         }
         Body::ListOffsets(request) => Response::new(to, &list_offsets::list_offsets(call, request).await),
         Body::OffsetForLeaderEpoch(request) => Response::new(to, &list_offsets::epoch_ends(call, request).await),

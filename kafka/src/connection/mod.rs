@@ -39,10 +39,12 @@ use crate::wire::{self, BadRequest, Body, Request};
 
 /// The largest Produce request, in bytes. Clients send at most 1 MiB by default.
 const PRODUCE_FRAME_MAX: usize = 8 << 20;
-/// The largest request of any other kind.
-const FRAME_MAX: usize = 1 << 20;
-/// A larger request is read only once the node's receive budget has memory for it.
-const SMALL_FRAME: usize = 64 << 10;
+/// The largest request of any other kind. A larger Produce request needs memory from a budget that all connections share.
+const FRAME_MAX: usize = 1_088 << 10;
+/// A response of this size or more waits for the node's memory for oversize responses, unless it has a reservation.
+const LARGE_RESPONSE: usize = 64 << 10;
+/// The largest request before the client has authenticated.
+const LOGIN_FRAME_MAX: usize = 64 << 10;
 /// Produce requests in flight. Idempotent producers send at most 5.
 const PENDING_MAX: usize = 256;
 /// A connection without requests is closed after this long, like Kafka's `connections.max.idle.ms`.
@@ -99,7 +101,7 @@ type Pending = (BoxFuture<'static, Result<Response, Close>>, BytePermit);
 /// Serves a connection until it ends.
 pub(crate) async fn serve(stream: Accepted, listener: Arc<Listener>) {
     let (broker, info) = (Arc::clone(&listener.broker), stream.info().clone());
-    let (limits, mut closing) = (broker.open_connection(), broker.closing());
+    let limits = broker.open_connection();
     let deadline = Instant::now() + ROUTES_TIMEOUT;
     if !listener.cluster.wait_for_routes(deadline, |routes| routes.node(broker.node()).is_some()).await {
         return;
@@ -115,17 +117,11 @@ pub(crate) async fn serve(stream: Accepted, listener: Arc<Listener>) {
         listener,
         pending,
     };
-    let read = async {
-        tokio::select! {
-            Err(close) = requests.run() => return close,
-            _ = closing.wait_for(|closing| *closing) => {}
-        }
-        // Dropping `requests` has closed the queue. The writer answers the batches that were accepted, and then ends.
-        std::future::pending().await
-    };
+    // A node that is closing keeps answering until it exits. That sends clients to the new leaders, whereas a closed
+    // socket would leave the outcome of their latest batches unknown.
     let close = tokio::select! {
-        close = read => close,
-        written = write_responses(output, responses, broker.limits().stall_timeout) => {
+        Err(close) = requests.run() => close,
+        written = write_responses(output, responses, &limits, broker.limits().stall_timeout) => {
             written.err().unwrap_or(Close::Disconnected)
         }
         () = limits.socket.closed() => Close::Stalled,
@@ -166,7 +162,7 @@ impl Requests {
             self.wait_for_request().await?;
             let size = self.within_stall_timeout(|input| input.read_u32()).await? as usize;
             let is_token = self.login.expects_raw_token();
-            if size < size_of::<i16>() || size > if is_token { SMALL_FRAME } else { PRODUCE_FRAME_MAX } {
+            if size < size_of::<i16>() || size > if is_token { LOGIN_FRAME_MAX } else { PRODUCE_FRAME_MAX } {
                 return Err(Close::FrameSize(size));
             }
             let key = self.within_stall_timeout(|input| input.read_i16()).await?;
@@ -174,11 +170,21 @@ impl Requests {
             if !is_produce && size > FRAME_MAX {
                 return Err(Close::FrameSize(size));
             }
-            let share =
-                self.window.acquire(if is_produce { size as u64 + REQUEST_OVERHEAD } else { self.window.limit() });
-            let share = share.await;
+            let cost = if is_produce { size as u64 } else { self.window.limit() };
+            let mut share = self.window.acquire(cost).await;
             let (frame, _memory) = self.read_frame(key, size).await?;
-            let response = if is_token { self.raw_token(&frame).await? } else { self.start(frame).await? };
+            let response = if is_token {
+                self.raw_token(&frame).await?
+            } else {
+                let request = Request::decode(frame)?;
+                if let Body::Produce(produce) = &request.body {
+                    // Until it is answered, each topic and partition takes more memory than it has in the frame.
+                    let parts: usize = produce.topic_data.iter().map(|topic| 1 + topic.partition_data.len()).sum();
+                    drop(share);
+                    share = self.window.acquire(cost + parts as u64 * REQUEST_OVERHEAD).await;
+                }
+                self.start(request).await?
+            };
             self.pending.send((response, share)).await.map_err(|_| Close::Disconnected)?;
         }
     }
@@ -199,16 +205,21 @@ impl Requests {
 
     /// Reads the rest of a frame whose first two bytes were `key`.
     async fn read_frame(&mut self, key: i16, size: usize) -> Result<(Bytes, Option<BytePermit>), Close> {
-        let mut memory = None;
-        if size > SMALL_FRAME {
-            // Only a client that has authenticated may hold shared memory.
+        if size > LOGIN_FRAME_MAX {
             self.login.access("kafka.Request").await?;
-            memory = Some(self.listener.broker.receive_budget().acquire(size as u64).await);
         }
-        let mut frame = vec![0; size];
-        let mut rest = &mut frame[..];
-        rest.put_i16(key);
-        self.within_stall_timeout(|input| input.read_exact(rest)).await?;
+        let mut memory = None;
+        if size > FRAME_MAX {
+            memory = Some(self.listener.large_requests.acquire(size as u64).await);
+        }
+        // The buffer grows as the bytes arrive, so announcing a size costs the node nothing.
+        let mut frame = Vec::with_capacity(size.min(LOGIN_FRAME_MAX));
+        frame.put_i16(key);
+        let (rest, buffer) = ((size - frame.len()) as u64, &mut frame);
+        self.within_stall_timeout(|input| async move { input.take(rest).read_to_end(buffer).await }).await?;
+        if frame.len() < size {
+            return Err(Close::Disconnected);
+        }
         Ok((frame.into(), memory))
     }
 
@@ -228,8 +239,8 @@ impl Requests {
     }
 
     /// Does the part of a request that must happen in order, and returns the rest.
-    async fn start(&mut self, frame: Bytes) -> Result<BoxFuture<'static, Result<Response, Close>>, Close> {
-        let Request { envelope, client_id, body } = Request::decode(frame)?;
+    async fn start(&mut self, request: Request) -> Result<BoxFuture<'static, Result<Response, Close>>, Close> {
+        let Request { envelope, client_id, body } = request;
         metrics::counter!("quorate_kafka_requests_total", "api" => envelope.api.name).increment(1);
         let response = match body {
             Body::ApiVersions { is_too_new } => Response::new(&envelope, &wire::api_versions(is_too_new)),
@@ -275,16 +286,25 @@ impl Requests {
 async fn write_responses(
     mut output: WriteHalf<Accepted>,
     mut responses: mpsc::Receiver<Pending>,
+    limits: &Connection,
     stall_timeout: Duration,
 ) -> Result<(), Close> {
     while let Some((response, _share)) = responses.recv().await {
         let response = response.await?;
+        // While the node is short of this memory, it closes the connections that hold some and make no progress.
+        let mut tracked: Vec<_> = response.reservations.iter().filter_map(|held| held.oversize.clone()).collect();
+        if response.reservations.is_empty() && response.frame.len() >= LARGE_RESPONSE {
+            let (budget, bytes) = (&limits.responses.oversize, response.frame.len() as u64);
+            let permit = budget.try_acquire(bytes, Some(budget.reserve(bytes, &limits.socket).await));
+            tracked.extend(permit.map(|permit| budget.track(permit, &limits.socket)));
+        }
         for chunk in response.frame.chunks(WRITE_CHUNK) {
             let write = async {
                 output.write_all(chunk).await?;
                 output.flush().await
             };
             timeout(stall_timeout, write).await.map_err(|_| Close::Stalled)??;
+            tracked.iter().for_each(|permit| permit.progress());
         }
     }
     Ok(())

@@ -244,6 +244,10 @@ impl Session {
                 sleep(REJOIN_DELAY).await;
                 continue;
             }
+            if refusal.reason == Reason::LimitExceeded {
+                // JoinGroup has no field for this explanation.
+                tracing::warn!(group = self.identity.group, "Kafka clients cannot join: {refusal}");
+            }
             if is_held || refusal.reason != Reason::GroupActive {
                 break KafkaError::of_group(refusal);
             }
@@ -262,7 +266,7 @@ impl Session {
             };
             break KafkaError::new(kind, refusal.message);
         };
-        tracing::debug!(group = self.identity.group, topic = self.identity.topic, error.message, "the lease has ended");
+        tracing::debug!(group = self.identity.group, topic = self.identity.topic, why = %error.message, "the lease has ended");
         self.state.send_replace(State::Ended(error));
     }
 

@@ -18,6 +18,9 @@ use quorate_proto::groups::GROUP_MEMBERS_MAX;
 use quorate_server::limits::BytePermit;
 use tokio::sync::oneshot;
 
+/// The memory for the members of one group, so that it cannot take all of the coordinator's.
+const GROUP_BYTES_MAX: usize = 8 << 20;
+
 /// Receives an answer once the other members have caught up.
 pub(super) type Answer<T> = oneshot::Receiver<Result<T, ResponseError>>;
 type Waiter<T> = oneshot::Sender<Result<T, ResponseError>>;
@@ -44,7 +47,8 @@ pub(crate) struct Profile {
     pub protocols: Vec<(String, Bytes)>,
     /// The subscribed topics that it may consume.
     pub topics: BTreeSet<String>,
-    /// Accounts for this value in the coordinator's memory.
+    /// The memory that this value takes, and its share of the coordinator's.
+    pub bytes: usize,
     pub _memory: Option<BytePermit>,
 }
 
@@ -119,6 +123,8 @@ pub(crate) struct Membership {
     protocol: String,
     leader: String,
     members: BTreeMap<String, Member>,
+    /// Accounts for the assignments in the coordinator's memory.
+    assignment_memory: Option<BytePermit>,
     /// How long an empty group waits for further members.
     initial_delay: Duration,
 }
@@ -126,7 +132,7 @@ pub(crate) struct Membership {
 impl Membership {
     pub(super) fn new(initial_delay: Duration) -> Self {
         let (protocol, leader, members) = Default::default();
-        Self { phase: Phase::Empty, generation: 0, protocol, leader, members, initial_delay }
+        Self { phase: Phase::Empty, generation: 0, protocol, leader, members, assignment_memory: None, initial_delay }
     }
 
     /// The members, by ID.
@@ -168,7 +174,8 @@ impl Membership {
         {
             return Err(ResponseError::InconsistentGroupProtocol);
         }
-        if others().count() >= GROUP_MEMBERS_MAX {
+        let bytes = profile.bytes + others().map(|(_, other)| other.profile.bytes).sum::<usize>();
+        if others().count() >= GROUP_MEMBERS_MAX || bytes > GROUP_BYTES_MAX {
             return Err(ResponseError::GroupMaxSizeReached);
         }
         let is_new = member_id.is_empty();
@@ -218,7 +225,7 @@ impl Membership {
         &mut self,
         sender: Sender<'_>,
         generation: i32,
-        mut assignments: BTreeMap<String, Bytes>,
+        (mut assignments, memory): (BTreeMap<String, Bytes>, Option<BytePermit>),
         now: Instant,
     ) -> Result<Answer<Bytes>, ResponseError> {
         self.heartbeat(sender, generation, now)?;
@@ -226,7 +233,7 @@ impl Membership {
         let member = self.members.get_mut(sender.member_id).ok_or(ResponseError::UnknownMemberId)?;
         answer(member.syncing.replace(waiter), Err(ResponseError::RebalanceInProgress));
         if self.phase != Phase::Stable && sender.member_id == self.leader {
-            self.phase = Phase::Stable;
+            (self.phase, self.assignment_memory) = (Phase::Stable, memory);
             for (id, member) in &mut self.members {
                 member.assignment = assignments.remove(id).unwrap_or_default();
             }

@@ -164,7 +164,8 @@ fn profile(call: &Call, request: &JoinGroupRequest) -> Result<Profile, KafkaErro
     topics.retain(|name| call.full_name(name).is_ok_and(may_consume));
     let bytes = request.protocols.iter().map(|protocol| protocol.name.len() + protocol.metadata.len());
     let bytes = bytes.chain(topics.iter().map(|name| size_of::<String>() + name.len())).sum::<usize>();
-    let memory = call.listener.coordinator.reserve_memory(MEMBER_OVERHEAD + bytes)?;
+    let bytes = MEMBER_OVERHEAD + bytes;
+    let memory = call.listener.coordinator.reserve_memory(bytes)?;
     Ok(Profile {
         instance_id: request.group_instance_id.as_ref().map(ToString::to_string),
         client_id: truncate(&call.client_id, NAME_MAX).to_owned(),
@@ -180,6 +181,7 @@ fn profile(call: &Call, request: &JoinGroupRequest) -> Result<Profile, KafkaErro
             .map(|p| (p.name.to_string(), Bytes::copy_from_slice(&p.metadata)))
             .collect(),
         topics,
+        bytes,
         _memory: Some(memory),
     })
 }
@@ -190,11 +192,16 @@ async fn wait<T>(answer: Answer<T>) -> Result<T, KafkaError> {
 
 pub(crate) async fn sync_group(call: &Call, request: SyncGroupRequest) -> SyncGroupResponse {
     let sender = Sender { member_id: &request.member_id, instance_id: request.group_instance_id.as_deref() };
-    let assignments = request.assignments.iter().map(|given| (given.member_id.to_string(), given.assignment.clone()));
+    let assignments = request
+        .assignments
+        .iter()
+        .map(|given| (given.member_id.to_string(), Bytes::copy_from_slice(&given.assignment)));
     let result = async {
         let group = call.group(Right::Consume, &request.group_id)?;
+        let bytes = request.assignments.iter().map(|given| given.assignment.len()).sum();
+        let assignments = (assignments.collect(), Some(call.listener.coordinator.reserve_memory(bytes)?));
         let (protocol, assigned) = call.listener.coordinator.update_and_report(&group, |members, now| {
-            let assigned = members.sync(sender, request.generation_id, assignments.collect(), now)?;
+            let assigned = members.sync(sender, request.generation_id, assignments, now)?;
             Ok((members.protocol().to_owned(), assigned))
         })?;
         wait(assigned).await.map(|assignment| (protocol, assignment))

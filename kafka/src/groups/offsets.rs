@@ -95,8 +95,13 @@ pub(crate) async fn offset_fetch(call: &Call, request: OffsetFetchRequest) -> Of
     // The two layouts have the same fields in different types.
     macro_rules! wanted {
         ($topics:expr) => {
-            $topics
-                .map(|topics| topics.into_iter().map(|t| (t.name, t.partition_indexes.into_iter().collect())).collect())
+            $topics.map(|topics| {
+                let mut wanted = Wanted::new();
+                topics
+                    .into_iter()
+                    .for_each(|topic| wanted.entry(topic.name).or_default().extend(topic.partition_indexes));
+                wanted
+            })
         };
     }
     macro_rules! topics {

@@ -64,6 +64,7 @@ impl Fixture {
             rebalance_timeout: REBALANCE,
             protocols: protocols.iter().map(|name| ((*name).to_owned(), Bytes::new())).collect(),
             topics: BTreeSet::new(),
+            bytes: if new_id == "huge" { 8 << 20 } else { 1 },
             _memory: None,
         };
         self.group.join(id, new_id.to_owned(), profile, false, self.now)
@@ -71,7 +72,7 @@ impl Fixture {
 
     fn sync(&mut self, sender: Sender<'_>, generation: i32) -> Answer<Bytes> {
         let assignments = ["a", "b"].map(|id| (id.to_owned(), format!("for {id}").into())).into();
-        self.group.sync(sender, generation, assignments, self.now).expect("it may sync")
+        self.group.sync(sender, generation, (assignments, None), self.now).expect("it may sync")
     }
 
     /// Lets time pass, while the named members send heartbeats.
@@ -164,4 +165,10 @@ fn a_client_outside_the_group_may_commit_only_while_it_is_empty() {
     assert_eq!(fixture.commit(dynamic(""), -1), Err(UnknownMemberId));
     fixture.group.dissolve();
     assert_eq!((fixture.commit(dynamic(""), -1), fixture.commit(dynamic("a"), 2)), (Ok(()), Err(UnknownMemberId)));
+}
+
+#[test]
+fn one_group_cannot_take_all_of_the_coordinators_memory() {
+    let refused = Fixture::with_two(None).join_with("", "huge", None, &["range"]).err();
+    assert_eq!(refused, Some(ResponseError::GroupMaxSizeReached));
 }

@@ -38,6 +38,8 @@ use crate::wire::Malformed;
 const SEQUENCERS_MAX: usize = 32_768;
 /// Used for a request whose own timeout is shorter.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// Only this many errors in a response have a message.
+const MESSAGES_MAX: usize = 16;
 /// The first version whose response can name the new leader.
 const LEADER_HINT_VERSION: i16 = 10;
 
@@ -55,8 +57,8 @@ struct Producer {
     sequencer: Sequencer,
     /// Set when a batch has failed. The next batch then looks the producer up again.
     has_failed: Arc<AtomicBool>,
-    /// Closes when the latest batch has its outcome.
-    latest_batch: Option<oneshot::Receiver<()>>,
+    /// Receives whether the latest batch was rejected for its idempotency keys, once it has an outcome.
+    latest_batch: Option<oneshot::Receiver<bool>>,
 }
 
 /// The idempotent producers of one connection. This is only a cache: the partitions detect duplicates.
@@ -109,6 +111,7 @@ impl Producers {
                     Err(error) => Err(error),
                 };
                 partitions.push((data.index, in_flight));
+                tokio::task::consume_budget().await;
             }
             topics.push(SubmittedTopic { name: TopicName(data.name.to_string().into()), topic, partitions });
         }
@@ -123,6 +126,10 @@ impl Producers {
         request: PublishRequest,
         ProducedBatch { stamp, records }: ProducedBatch,
     ) -> Result<InFlight, KafkaError> {
+        if *call.broker().closing().borrow() {
+            // The node could still forward the batch, but might exit before it has answered.
+            return Err(ResponseError::NotLeaderOrFollower.into());
+        }
         let (mut identity, mut tracked) = (BatchIdentity::default(), None);
         if let Some(stamp) = stamp {
             if self.0.len() >= SEQUENCERS_MAX {
@@ -131,14 +138,17 @@ impl Producers {
             let producer = self.0.entry((request.partition.group, producer_id(stamp))).or_default();
             let timeout = request.timeout.unwrap_or(TIMEOUT_MIN);
             identity = producer.number(call, &request.partition, stamp, records.count(), timeout).await?;
-            let (finished, latest_batch) = oneshot::channel::<()>();
+            let (finished, latest_batch) = oneshot::channel();
             producer.latest_batch = Some(latest_batch);
             tracked = Some((Arc::clone(&producer.has_failed), finished));
         }
         let (sender, outcome) = oneshot::channel();
         let on_outcome = move |result: Result<Receipt, Refusal>| {
-            if let Some((has_failed, _finished)) = tracked {
-                has_failed.fetch_or(result.is_err(), Ordering::Relaxed);
+            if let Some((has_failed, finished)) = tracked {
+                let mut exceptions = result.iter().flat_map(|receipt| &receipt.exceptions);
+                let is_rejected = exceptions.any(|exception| matches!(exception.kind, Some(Kind::Refused(_))));
+                has_failed.fetch_or(result.is_err() || is_rejected, Ordering::Relaxed);
+                let _ = finished.send(is_rejected);
             }
             // The connection may have ended.
             let _ = sender.send(result);
@@ -162,10 +172,12 @@ impl Producer {
         }
         // The lookup sees only applied batches.
         if let Some(latest_batch) = self.latest_batch.take() {
-            let _ = latest_batch.await;
+            if latest_batch.await == Ok(true) {
+                self.sequencer.reject();
+            }
         }
         let report = call.broker().describe_producer(&call.caller, partition, producer_id(stamp)).await;
-        let state = report.map_err(KafkaError::of_produce)?.state;
+        let state = report.inspect_err(|_| self.sequencer.skip(stamp)).map_err(KafkaError::of_produce)?.state;
         self.has_failed.store(false, Ordering::Relaxed);
         let stored = state.map(|state| Stored { session: state.id.session(), epoch: state.epoch, next: state.next });
         self.sequencer.after_lookup(stored, stamp, count, timeout, Instant::now().into_std())
@@ -176,7 +188,7 @@ impl Submitted {
     /// Waits for the outcome of every batch.
     pub async fn response(self) -> ProduceResponse {
         let mut response = ProduceResponse::default();
-        let mut leaders = BTreeMap::new();
+        let (mut leaders, mut errors) = (BTreeMap::new(), 0);
         for SubmittedTopic { name, topic, partitions } in self.topics {
             let mut answers = Vec::new();
             for (index, in_flight) in partitions {
@@ -185,7 +197,9 @@ impl Submitted {
                 if let Err(error) = result {
                     metrics::counter!("quorate_kafka_produce_errors_total", "error" => error.kind.to_string())
                         .increment(1);
-                    (answer.error_code, answer.error_message) = (error.code(), error.text());
+                    errors += 1;
+                    (answer.error_code, answer.error_message) =
+                        (error.code(), error.text().filter(|_| errors <= MESSAGES_MAX));
                     let leader = match (&topic, error.kind) {
                         (Ok(topic), ResponseError::NotLeaderOrFollower) => {
                             self.call.cluster().other_leader(topic, index, self.arrived_at).await

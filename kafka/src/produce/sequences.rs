@@ -3,12 +3,15 @@
 //! | Kafka | Quorate |
 //! |---|---|
 //! | producer ID | the low bits of the producer ID |
-//! | producer epoch | the session in the producer ID, so that a higher one fences the lower ones |
+//! | producer epoch | the high bits of the session in the producer ID, so that a higher one fences the lower ones |
 //! | sequence number, 31 bits | the epoch plus the sequence number, 64 bits |
 //!
 //! Quorate's epoch is normally 0. A producer that has abandoned batches after an outage, and goes on without a new Kafka
 //! epoch, leaves a gap that a partition never accepts. The listener then starts a new Quorate epoch whose number is the
 //! position after the gap. The mapping thus needs no state but the partition's own, and survives a failover.
+//!
+//! A batch that is rejected for its idempotency keys uses up its sequence numbers, which in Kafka it would not. If the
+//! producer uses them again, the listener starts a new session, by counting up the session's low bits.
 
 use std::time::{Duration, Instant};
 
@@ -24,8 +27,13 @@ const KAFKA_MARKER: u128 = (u32::from_be_bytes(*b"kfka") as u128) << 64;
 /// Kafka's sequence numbers wrap around at this value.
 const WRAP: u64 = 1 << 31;
 
+/// The low bits of a session. Kafka's epoch has the other 15.
+const RESTART_BITS: u32 = 17;
+
+/// The ID of the first session in the batch's Kafka epoch.
 pub(super) fn producer_id(stamp: Stamp) -> ProducerId {
-    ProducerId(KAFKA_MARKER | u128::from(stamp.producer)).with_session(ProducerSession(stamp.epoch.into()))
+    let session = ProducerSession(u32::from(stamp.epoch) << RESTART_BITS);
+    ProducerId(KAFKA_MARKER | u128::from(stamp.producer)).with_session(session)
 }
 
 /// What a partition has stored of a producer.
@@ -37,8 +45,10 @@ pub(super) struct Stored {
 }
 
 /// A range of positions without a gap. A position is a Kafka sequence number that does not wrap around.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Run {
+    /// The low bits of the session.
+    restarts: u32,
     start: u32,
     next: u64,
 }
@@ -50,6 +60,8 @@ pub(super) struct Sequencer {
     run: Option<Run>,
     /// The sequence number of the previous batch on this connection.
     previous: Option<u32>,
+    /// That batch was rejected for its idempotency keys.
+    was_rejected: bool,
     /// The first position of a gap, and when the gap was first seen.
     gap: Option<(u64, Instant)>,
 }
@@ -60,6 +72,16 @@ impl Sequencer {
         self.run.is_some()
     }
 
+    /// Notes a batch that was refused before it got a number.
+    pub fn skip(&mut self, stamp: Stamp) {
+        (self.previous, self.was_rejected) = (Some(stamp.sequence), false);
+    }
+
+    /// Notes that the latest batch has used up its sequence numbers without storing a record.
+    pub fn reject(&mut self) {
+        self.was_rejected = true;
+    }
+
     /// Numbers a batch without asking the partition.
     pub fn continue_run(&mut self, stamp: Stamp, count: usize) -> Result<BatchIdentity, KafkaError> {
         self.previous = Some(stamp.sequence);
@@ -67,11 +89,9 @@ impl Sequencer {
         let position = unwrap_sequence(stamp.sequence, run.next);
         let base = position.checked_sub(run.start.into()).ok_or(ResponseError::OutOfOrderSequenceNumber)?;
         run.next = position + count as u64;
-        Ok(BatchIdentity {
-            producer: producer_id(stamp),
-            epoch: ProducerEpoch(run.start),
-            base_sequence: Sequence(base),
-        })
+        let first = producer_id(stamp);
+        let producer = first.with_session(ProducerSession(first.session().0 | run.restarts));
+        Ok(BatchIdentity { producer, epoch: ProducerEpoch(run.start), base_sequence: Sequence(base) })
     }
 
     /// Numbers a batch after a lookup in the partition. A gap is skipped once it has lasted for `request_timeout`: by
@@ -87,12 +107,12 @@ impl Sequencer {
         // Clients retry in order, so a batch that does not advance the sequence is the oldest one that they still have.
         let previous = self.previous.replace(stamp.sequence);
         let is_oldest = previous.is_some_and(|previous| distance(stamp.sequence, previous.into()) < WRAP / 2);
-        self.run = None;
-        let session = producer_id(stamp).session();
-        let mut run = match stored {
-            Some(stored) if stored.session > session => return Err(ResponseError::InvalidProducerEpoch.into()),
-            Some(Stored { session: known, epoch, next }) if known == session => {
-                Run { start: epoch.0, next: u64::from(epoch.0) + next.0 }
+        let reuses_numbers = std::mem::take(&mut self.was_rejected) && previous == Some(stamp.sequence);
+        let (expected, kafka_epoch) = (self.run.take(), u32::from(stamp.epoch));
+        let mut run = match stored.map(|stored| (stored.session.0 >> RESTART_BITS, stored)) {
+            Some((known, _)) if known > kafka_epoch => return Err(ResponseError::InvalidProducerEpoch.into()),
+            Some((known, Stored { session, epoch, next })) if known == kafka_epoch => {
+                Run { restarts: session.0 % (1 << RESTART_BITS), start: epoch.0, next: u64::from(epoch.0) + next.0 }
             }
             Some(_) => Run::default(),
             // The partition accepts any sequence number from a new or forgotten producer, so a later batch could
@@ -106,13 +126,17 @@ impl Sequencer {
         let position = unwrap_sequence(stamp.sequence, run.next);
         let ongoing = self.gap.filter(|(start, _)| *start == run.next);
         self.gap = (position > run.next).then(|| ongoing.unwrap_or((run.next, now)));
+        // Beyond 2^32 records in one Kafka epoch, the client has to start a new epoch itself.
+        let start = || u32::try_from(position).map_err(|_| ResponseError::OutOfOrderSequenceNumber);
         if self.gap.is_some_and(|(_, since)| is_oldest && now.duration_since(since) >= request_timeout) {
-            // Beyond 2^32 records in one Kafka epoch, the client has to start a new epoch itself.
-            run = Run {
-                start: position.try_into().map_err(|_| ResponseError::OutOfOrderSequenceNumber)?,
-                next: position,
-            };
+            run = Run { start: start()?, next: position, ..run };
             metrics::counter!("quorate_kafka_sequence_gaps_total").increment(1);
+        } else if reuses_numbers
+            && expected.is_none_or(|expected| expected == run)
+            && run.restarts + 1 < 1 << RESTART_BITS
+        {
+            // Nothing was stored after the rejected batch, so no retry can depend on the old session.
+            run = Run { restarts: run.restarts + 1, start: start()?, next: position };
         }
         self.run = Some(run);
         self.continue_run(stamp, count)
@@ -147,7 +171,11 @@ mod tests {
     }
 
     fn stored(session: u32, epoch: u32, next: u64) -> Option<Stored> {
-        Some(Stored { session: ProducerSession(session), epoch: ProducerEpoch(epoch), next: Sequence(next) })
+        Some(Stored {
+            session: ProducerSession(session << RESTART_BITS),
+            epoch: ProducerEpoch(epoch),
+            next: Sequence(next),
+        })
     }
 
     fn numbered(result: Result<BatchIdentity, KafkaError>) -> Result<(u32, u64), ResponseError> {
@@ -196,6 +224,17 @@ mod tests {
         let retry = at_next_leader.after_lookup(stored(2, 20, 10), stamp(25), 5, TIMEOUT, start);
         assert_eq!(numbered(retry), Ok((20, 5)));
         assert_eq!(numbered(at_next_leader.continue_run(stamp(10), 5)), Err(ResponseError::OutOfOrderSequenceNumber));
+    }
+
+    #[test]
+    fn the_numbers_of_a_rejected_batch_can_be_used_again_unless_a_later_batch_is_stored() {
+        let after_rejection = |stored_until| {
+            let mut sequencer = Sequencer::default();
+            sequencer.after_lookup(stored(2, 0, 10), stamp(10), 1, TIMEOUT, Instant::now()).expect("it is next");
+            sequencer.reject();
+            numbered(sequencer.after_lookup(stored(2, 0, stored_until), stamp(10), 1, TIMEOUT, Instant::now()))
+        };
+        assert_eq!([after_rejection(11), after_rejection(12)], [Ok((10, 0)), Ok((0, 10))]);
     }
 
     #[test]

@@ -73,7 +73,7 @@ apis! {
         until(14, I32), all(I32), all(I32), all(I32), all(I8), since(7, I32), since(7, I32),
         all(FETCH_TOPIC), since(7, FORGOTTEN_TOPIC), since(11, Text),
     ];
-    ListOffsets 1..=6, PARTITIONS, [all(I32), since(2, I8), all(LIST_TOPIC)];
+    ListOffsets 1..=8, PARTITIONS, [all(I32), since(2, I8), all(LIST_TOPIC)];
     Metadata 0..=12, PARTITIONS, [all(Structs(&[since(10, UUID), all(Text)])), since(4, I8), (I8, 8, 10), since(8, I8)];
     OffsetCommit 2..=9, PARTITIONS, [all(Text), all(I32), all(Text), since(7, Text), until(4, I64), all(COMMIT_TOPIC)];
     OffsetFetch 1..=9, PARTITIONS, [until(7, Text), until(7, OFFSETS_TOPIC), since(8, OFFSETS_GROUP), since(7, I8)];
