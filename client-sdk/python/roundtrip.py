@@ -1,5 +1,8 @@
 """Publishes, republishes and fetches plain protobuf records. Started by run.py with the generated stubs."""
 import argparse
+import base64
+import os
+import pathlib
 import sys
 import time
 import uuid
@@ -7,6 +10,10 @@ import uuid
 parser = argparse.ArgumentParser()
 parser.add_argument("--stubs", required=True)
 parser.add_argument("--topic", required=True)
+parser.add_argument("--ca", type=pathlib.Path, help="the cluster's CA certificates; turns TLS on")
+parser.add_argument("--cert", type=pathlib.Path, help="a client certificate")
+parser.add_argument("--key", type=pathlib.Path, help="its private key")
+parser.add_argument("--user", help="log in with the password in QUORATE_PASSWORD")
 parser.add_argument("observers", nargs="+")
 args = parser.parse_args()
 sys.path.insert(0, args.stubs)
@@ -18,10 +25,23 @@ DEADLINE = time.monotonic() + 60
 ELSEWHERE = {common_pb2.NOT_LEADER, common_pb2.NO_LEADER, common_pb2.FENCED, common_pb2.HANDOFF, common_pb2.BUSY}
 
 
+def connect(address):
+    """Returns a channel with the credentials of the command line."""
+    if not args.ca:
+        return grpc.insecure_channel(address)
+    identity = [args.key.read_bytes(), args.cert.read_bytes()] if args.cert else []
+    credentials = grpc.ssl_channel_credentials(args.ca.read_bytes(), *identity)
+    if args.user:
+        value = "Basic " + base64.b64encode(f"{args.user}:{os.environ['QUORATE_PASSWORD']}".encode()).decode()
+        login = grpc.metadata_call_credentials(lambda _, send: send([("authorization", value)], None))
+        credentials = grpc.composite_channel_credentials(credentials, login)
+    return grpc.secure_channel(address, credentials)
+
+
 def routes():
     """Returns the full routing table from the first observer that responds."""
     for address in args.observers:
-        with grpc.insecure_channel(address) as channel:
+        with connect(address) as channel:
             request = directory_pb2.WatchRoutesRequest(protocol_version=1, client_id="python")
             try:
                 return next(iter(directory_pb2_grpc.DirectoryStub(channel).WatchRoutes(request, timeout=5)))
@@ -53,7 +73,7 @@ def publish(address, name, cluster, records, stream):
         cluster_id=cluster,
         client_id="python",
     )
-    with grpc.insecure_channel(address) as channel:
+    with connect(address) as channel:
         log = log_pb2_grpc.LogStub(channel)
         if stream:
             response = next(iter(log.Publish(iter([request]), timeout=20)))
@@ -88,7 +108,7 @@ def fetch(offset, wanted, run):
         request = log_pb2.FetchRequest(
             partition=log_pb2.Partition(topic=name, partition=0), offset=offset, max_wait_ms=1000, as_records=True
         )
-        with grpc.insecure_channel(address) as channel:
+        with connect(address) as channel:
             answer = log_pb2_grpc.LogStub(channel).Fetch(request, timeout=20)
         read.extend(r for r in answer.records.records if r.idempotency_key.startswith(run))
         offset = answer.next_offset

@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """Publishes, fetches and consumes in a group with only the .proto files and grpcio, and checks the gRPC services.
 
-usage: run.py [--venv DIR] [--topic TOPIC] OBSERVER...
+usage: run.py [--venv DIR] [--topic TOPIC] [--ca FILE (--cert FILE --key FILE | --user NAME)] OBSERVER...
 
 Creates a virtual environment (in DIR if given, else temporary), installs grpcio, its tools, its reflection and
 health clients and protobuf from PyPI, generates the stubs from ../../proto/proto, and runs roundtrip.py,
-services.py and group_check.py against a cluster that is already running.
+services.py and group_check.py against a cluster that is already running. With --ca it runs only roundtrip.py, over
+TLS. The password of --user is in QUORATE_PASSWORD.
 Exit status: 0 all checks passed, 1 a check failed, 2 usage, 3 the environment could not be created.
 """
 import argparse
@@ -17,6 +18,7 @@ import venv
 
 HERE = pathlib.Path(__file__).resolve().parent
 PROTOS = HERE.parent.parent / "proto" / "proto"
+SECURITY_OPTIONS = ["ca", "cert", "key", "user"]
 PACKAGES = [
     "grpcio>=1.62,<2",
     "grpcio-tools>=1.62,<2",
@@ -44,6 +46,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--venv", type=pathlib.Path, help="keep the virtual environment here")
     parser.add_argument("--topic", default="orders")
+    for option in SECURITY_OPTIONS:
+        parser.add_argument(f"--{option}")
     parser.add_argument("observers", nargs="+", metavar="OBSERVER", help="host:port")
     args = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="quorate-python-") as scratch:
@@ -58,7 +62,10 @@ def main() -> int:
         except (OSError, subprocess.CalledProcessError) as error:
             print(f"run.py: the environment could not be created: {error}", file=sys.stderr)
             return 3
-        scripts = [[HERE / "roundtrip.py", "--topic", args.topic], [HERE / "services.py"], [HERE / "group_check.py"]]
+        security = [f"--{option}={value}" for option in SECURITY_OPTIONS if (value := getattr(args, option))]
+        scripts = [[HERE / "roundtrip.py", "--topic", args.topic, *security]]
+        if not args.ca:
+            scripts += [[HERE / "services.py"], [HERE / "group_check.py"]]
         for script, *options in scripts:
             run = [python, script, "--stubs", stubs, *options, *args.observers]
             status = subprocess.run(run).returncode

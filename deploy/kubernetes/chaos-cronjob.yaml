@@ -1,5 +1,9 @@
 # The weekly chaos job. Apply it in the cluster's namespace, after:
 #   kubectl create configmap quorate-chaos --from-file=chaos.toml
+#   quorate cert issue --ca CA_DIR --user chaos --out chaos
+#   kubectl create secret generic quorate-chaos --from-file=chaos
+# docs/operations/chaos.md lists the rights of the user `chaos`. For a cluster without TLS, remove the variable
+# QUORATE_PROFILE and the volume `credentials`.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -69,12 +73,22 @@ spec:
               # Your own image, with quorate, kubectl, sh, curl and tzdata.
               image: quorate-chaos:0.1.0
               command: [quorate, chaos, weekly, --config, /etc/quorate/chaos.toml]
+              env:
+                - name: QUORATE_PROFILE
+                  value: /etc/quorate-chaos/profile.toml
               volumeMounts:
+                - name: credentials
+                  mountPath: /etc/quorate-chaos
+                  readOnly: true
                 - name: config
                   mountPath: /etc/quorate
                 - name: state
                   mountPath: /var/lib/quorate-chaos
           volumes:
+            - name: credentials
+              secret:
+                secretName: quorate-chaos
+                defaultMode: 0440
             - name: config
               configMap:
                 name: quorate-chaos

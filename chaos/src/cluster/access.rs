@@ -1,25 +1,55 @@
 //! Where a cluster is, and the credentials for it.
 
-use quorate_client::{Client, Profile, SecurityConfig};
+use std::fmt;
+
+use quorate_client::{Client, Credentials, Profile, SecurityConfig};
+use serde::{Deserialize, Serialize};
 
 use crate::Error;
 
 /// What is needed to connect to a cluster, in this process or in a child.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterAccess {
-    /// The observers, and the files with the credentials. A child process gets only this.
+    /// The observers, and the files with the credentials.
     pub profile: Profile,
+    /// Takes precedence over the profile's files.
+    pub secret: Option<Secret>,
     /// The loaded credentials.
     pub security: SecurityConfig,
 }
 
+/// A password or a token that may have no file, because it came from a prompt or from the environment.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Secret {
+    /// A user's login.
+    Password {
+        /// The user's name.
+        user: String,
+        /// Its password.
+        password: String,
+    },
+    /// A JSON Web Token.
+    Token(String),
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
+
 impl ClusterAccess {
-    /// Loads the credentials that a profile names.
+    /// Loads the credentials that a profile names. A `secret` replaces its password or its token.
     ///
     /// # Errors
     /// One of its files is missing or invalid.
-    pub fn load(profile: Profile) -> Result<Self, Error> {
-        Ok(Self { security: profile.security().map_err(|error| Error::new(error.to_string()))?, profile })
+    pub fn load(profile: Profile, secret: Option<Secret>) -> Result<Self, Error> {
+        let security = match &secret {
+            Some(Secret::Password { user, password }) => profile.security_with(Credentials::password(user, password)),
+            Some(Secret::Token(token)) => profile.security_with(Credentials::token(token)),
+            None => profile.security(),
+        };
+        Ok(Self { security: security.map_err(|error| Error::new(error.to_string()))?, profile, secret })
     }
 
     /// A new client.

@@ -353,7 +353,7 @@ impl Cluster {
     pub fn access(&self) -> Result<ClusterAccess, Error> {
         let profile = self.secure.then(|| Profile::read(&self.files.admin_profile())).transpose();
         let profile = profile.map_err(|error| Error::new(error.to_string()))?.unwrap_or_default();
-        ClusterAccess::load(Profile { observers: self.observers(), ..profile })
+        ClusterAccess::load(Profile { observers: self.observers(), ..profile }, None)
     }
 
     /// The process ID of `quorate dev`.

@@ -20,7 +20,7 @@ pub mod volume;
 
 use std::time::Duration;
 
-pub use access::ClusterAccess;
+pub use access::{ClusterAccess, Secret};
 pub use handle::{Cluster, LaunchOptions, RestartGuard, DEV_WAL_SIZE};
 pub(crate) use view::supervisor_of;
 pub use view::ClusterView;

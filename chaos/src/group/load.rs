@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate_client::{Admin, Client, Profile, Reason};
+use quorate_client::{Admin, Client, Reason};
 use quorate_proto::v1::GroupState;
 
 use super::audit::{audit, GroupAudit};
 use super::event::{now, Event, EventKind, MemberNo};
-use super::member::{Behaviour, MemberSpec};
+use super::member::{Behaviour, MemberSpec, SECRET_VARIABLE};
 use crate::audit::Ledger;
 use crate::cluster::process::ProcessId;
 use crate::cluster::ClusterAccess;
@@ -33,7 +33,7 @@ const POLL: Duration = Duration::from_millis(100);
 pub struct GroupLoad {
     binary: PathBuf,
     admin: Admin,
-    profile: Profile,
+    access: ClusterAccess,
     topic: String,
     group: String,
     /// Every member that was ever started.
@@ -55,7 +55,7 @@ impl GroupLoad {
         Self {
             binary: binary.to_owned(),
             admin: client.admin(),
-            profile: access.profile.clone(),
+            access: access.clone(),
             topic: topic.to_owned(),
             group: group.to_owned(),
             members: Mutex::default(),
@@ -71,11 +71,12 @@ impl GroupLoad {
         let failed = |error: std::io::Error| Error::file("start", &self.binary, &error);
         let mut members = lock(&self.members);
         let member = MemberNo(members.keys().last().map_or(1, |last| last.0 + 1));
-        let (profile, topic, group) = (self.profile.clone(), self.topic.clone(), self.group.clone());
+        let (profile, topic, group) = (self.access.profile.clone(), self.topic.clone(), self.group.clone());
         let spec = serde_json::to_string(&MemberSpec { member, profile, topic, group, behaviour });
         let (output, writer) = std::io::pipe().map_err(failed)?;
         let mut command = Command::new(&self.binary);
         command.args(["chaos", "member", &spec.expect("the settings have string keys only")]);
+        command.env(SECRET_VARIABLE, serde_json::to_string(&self.access.secret).expect("it has string keys only"));
         command.stdin(Stdio::piped()).stdout(writer.try_clone().map_err(failed)?).stderr(writer);
         // Ctrl-C is for the parent, which ends its members in order.
         let child = command.process_group(0).spawn().map_err(failed)?;

@@ -17,6 +17,10 @@ use crate::Error;
 /// A member that leaves waits this long for the outcomes of its acks.
 const ACK_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Holds the optional [`Secret`](crate::cluster::Secret) as JSON. It is not part of the argument, because other users
+/// can read a command line.
+pub(super) const SECRET_VARIABLE: &str = "QUORATE_MEMBER_SECRET";
+
 /// What a member does with its records.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Behaviour {
@@ -54,7 +58,8 @@ pub async fn run_member(spec: &str) -> Result<(), Error> {
     let MemberSpec { member, profile, topic, group, behaviour } =
         serde_json::from_str(spec).map_err(|error| Error::new(format!("invalid member settings: {error}")))?;
     let mut leave = end_of_input();
-    let client = ClusterAccess::load(profile)?.connect().await?;
+    let secret = std::env::var(SECRET_VARIABLE).ok().and_then(|json| serde_json::from_str(&json).ok());
+    let client = ClusterAccess::load(profile, secret)?.connect().await?;
     let builder = client.consumer(topic).group(group).member_name(member.to_string());
     let mut consumer = builder.start_at(StartAt::Latest).max_deliveries(behaviour.max_deliveries).build().await?;
     let mut events = consumer.events();

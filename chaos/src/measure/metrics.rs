@@ -4,20 +4,47 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use quorate_client::SecurityConfig;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
 /// A running node answers within milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Fetches `/metrics`. The result includes the HTTP header.
+const REQUEST: &str = "GET /metrics HTTP/1.1\r\nhost: node\r\nconnection: close\r\n";
+
+/// Fetches `/metrics` without TLS. The result includes the HTTP header.
 ///
 /// # Errors
 /// The connection failed, or there was no answer within 5 s.
 pub fn scrape(address: SocketAddr) -> io::Result<String> {
     let mut socket = TcpStream::connect_timeout(&address, TIMEOUT)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
-    socket.write_all(b"GET /metrics HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n")?;
+    socket.write_all(format!("{REQUEST}\r\n").as_bytes())?;
     let mut page = String::new();
     socket.read_to_string(&mut page)?;
     Ok(page)
+}
+
+/// As [`scrape`], over TLS. The principal needs `describe` on the cluster, or the result is the server's refusal.
+///
+/// # Errors
+/// `security` has no TLS settings, the connection failed, or there was no answer within 5 s.
+pub async fn scrape_secure(address: SocketAddr, security: &SecurityConfig) -> io::Result<String> {
+    let tls = security.connector().ok_or_else(|| io::Error::other("no CA is configured"))?;
+    let mut request = REQUEST.as_bytes().to_vec();
+    if let Some(value) = security.authorization().await.map_err(io::Error::other)? {
+        request.extend([b"authorization: ", value.as_bytes(), b"\r\n"].concat());
+    }
+    request.extend(b"\r\n");
+    let exchange = async {
+        let socket = tokio::net::TcpStream::connect(address).await?;
+        let mut stream = tls.connect_http1(&address.to_string(), socket).await.map_err(io::Error::other)?;
+        stream.write_all(&request).await?;
+        let mut page = String::new();
+        stream.read_to_string(&mut page).await?;
+        Ok(page)
+    };
+    tokio::time::timeout(TIMEOUT, exchange).await?
 }
 
 /// The sum of a metric's samples over all labels; `None` if there is none.

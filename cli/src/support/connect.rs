@@ -30,7 +30,8 @@ pub fn security(global: &GlobalArgs) -> Result<SecurityConfig, CliError> {
 /// The cluster and the credentials, for drills and benchmarks.
 pub fn access(global: &GlobalArgs) -> Result<ClusterAccess, CliError> {
     let profile = Profile { observers: observers(global), ..global.connection.settings(&global.observers)? };
-    Ok(ClusterAccess { profile, security: security(global)? })
+    let login = global.connection.login(&global.observers)?;
+    Ok(ClusterAccess { profile, secret: login.secret(), security: login.security.clone() })
 }
 
 /// The settings of every client that a command creates.

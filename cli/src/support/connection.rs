@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use clap::Args;
+use quorate_chaos::cluster::Secret;
 use quorate_client::{Credentials, Profile, SecurityConfig};
 
 use super::error::CliError;
@@ -49,6 +50,18 @@ pub struct Login {
     pub security: SecurityConfig,
     /// The user and the password, if that is the method.
     pub password: Option<(String, Password)>,
+    /// The value of `QUORATE_TOKEN`, if that is the method.
+    token: Option<Secret>,
+}
+
+impl Login {
+    /// What a child process needs beside the profile.
+    pub fn secret(&self) -> Option<Secret> {
+        match &self.password {
+            Some((user, password)) => Some(Secret::Password { user: user.clone(), password: password.expose().into() }),
+            None => self.token.clone(),
+        }
+    }
 }
 
 impl ConnectionArgs {
@@ -103,9 +116,10 @@ impl ConnectionArgs {
         let has_identity_flag = self.user.is_some() || self.cert_file.is_some() || self.token_file.is_some();
         let login = match (variable(TOKEN_VARIABLE).filter(|_| !has_identity_flag), profile.user.clone()) {
             (Some(token), _) => {
-                Login { security: without_identity(profile).security_with(Credentials::token(token))?, password: None }
+                let security = without_identity(profile).security_with(Credentials::token(&token))?;
+                Login { security, password: None, token: Some(Secret::Token(token)) }
             }
-            (None, None) => Login { security: profile.security()?, password: None },
+            (None, None) => Login { security: profile.security()?, password: None, token: None },
             (None, Some(user)) => {
                 let from_variable = variable(PASSWORD_VARIABLE).filter(|_| self.password_file.is_none());
                 let password = match (from_variable, &profile.password_file) {
@@ -115,7 +129,7 @@ impl ConnectionArgs {
                         .map_err(|error| error.with_hint("use --password-file or QUORATE_PASSWORD"))?,
                 };
                 let security = profile.security_with(Credentials::password(&user, password.expose()))?;
-                Login { security, password: Some((user, password)) }
+                Login { security, password: Some((user, password)), token: None }
             }
         };
         Ok(self.login.get_or_init(|| login))

@@ -2,22 +2,55 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
-use crate::common::{cluster, quorate, CommandOutput};
+use quorate_chaos::cluster::Cluster;
 
-#[test]
-fn a_python_client_publishes_fetches_consumes_in_a_group_and_uses_reflection() {
+use crate::common::{cluster, pipe, quorate, CommandOutput};
+use crate::security::fixture::{shared, User};
+
+const PASSWORD: &str = "correct horse";
+
+/// Runs `client-sdk/python/run.py`. A login uses `password`.
+fn run_python(cluster: &Cluster, args: &[&str], password: &str) -> CommandOutput {
+    // Two runs must not create the virtual environment at the same time.
+    static ENVIRONMENT: Mutex<()> = Mutex::new(());
+    let _exclusive = ENVIRONMENT.lock().unwrap_or_else(PoisonError::into_inner);
     let script =
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").join("client-sdk/python/run.py");
-    let cluster = cluster();
     // Kept between runs: the packages are fetched once.
     let environment = Path::new(env!("CARGO_TARGET_TMPDIR")).join("python");
     let mut command = Command::new("python3");
-    command.arg(script).arg("--venv").arg(environment).args(cluster.observers());
-    let done = CommandOutput::from(command.output().expect("python3 is installed"));
+    command.arg(script).arg("--venv").arg(environment).args(args).args(cluster.observers());
+    let done = CommandOutput::from(command.env("QUORATE_PASSWORD", password).output().expect("python3 is installed"));
+    assert_ne!(done.code(), 3, "needs python3 with venv, and PyPI: {}", done.stderr);
+    done
+}
+
+#[test]
+fn a_python_client_authenticates_with_a_certificate_or_a_password() {
+    let (cluster, name) = (shared(), "python");
+    let user = User::new(cluster, name);
+    quorate(cluster, &["topic", "create", name, "--partitions", "1"]).ok();
+    quorate(cluster, &["acl", "grant", name, "publish,consume", "--topic", name]).ok();
+    pipe(cluster.command().args(["user", "create", name, "--password-stdin"]), PASSWORD.as_bytes()).ok();
+    let files = ["ca.pem", "cert.pem", "key.pem"].map(|file| user.profile.with_file_name(file));
+    let [ca, cert, key] = files.each_ref().map(|file| file.to_str().expect("UTF-8"));
+    let run =
+        |login: &[&str], password| run_python(cluster, &[&["--topic", name, "--ca", ca], login].concat(), password);
+
+    run(&["--cert", cert, "--key", key], "").ok();
+    run(&["--user", name], PASSWORD).ok();
+    let refused = run(&["--user", name], "a wrong password");
+    assert!(refused.code() == 1 && refused.stderr.contains("StatusCode.UNAUTHENTICATED"), "{}", refused.stderr);
+}
+
+#[test]
+fn a_python_client_publishes_fetches_consumes_in_a_group_and_uses_reflection() {
+    let cluster = cluster();
+    let done = run_python(&cluster, &[], "");
     let output = done.text();
     print!("{output}");
-    assert_ne!(done.code(), 3, "needs python3 with venv, and PyPI: {}", done.stderr);
     done.ok();
     for kind in ["data node", "observer"] {
         let asked = output.lines().filter(|line| line.starts_with(kind) && line.contains("reflection"));

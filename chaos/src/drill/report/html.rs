@@ -45,6 +45,7 @@ fn started(report: &Report) -> String {
 #[must_use]
 pub fn report(report: &Report) -> String {
     let cluster = if report.plan.cluster == ClusterKind::Private { "private cluster" } else { "installed cluster" };
+    let cluster = if report.secure { format!("{cluster} with TLS") } else { cluster.to_owned() };
     let body = html! {
         header {
             div {

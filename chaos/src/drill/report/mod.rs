@@ -42,6 +42,9 @@ pub struct Report {
     pub duration_ms: f64,
     /// ID of the cluster; empty if the drill did not reach it.
     pub cluster_id: String,
+    /// Whether the drill reached the cluster over TLS.
+    #[serde(default)]
+    pub secure: bool,
     /// The plan as declared before the run.
     pub plan: Plan,
     /// Why the drill did not start.
@@ -203,6 +206,7 @@ impl Report {
             week_of: monday_of(started_at, zone),
             duration_ms: 0.0,
             cluster_id: String::new(),
+            secure: false,
             plan: plan.clone(),
             skipped: None,
             aborted: None,

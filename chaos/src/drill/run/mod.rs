@@ -42,7 +42,7 @@ use super::report::{Check, Report, Skip, SkipCause};
 use crate::audit::end_offsets;
 use crate::cluster::layout::{FileLayout, NODES};
 use crate::cluster::volume::Volume;
-use crate::cluster::{network, Cluster, ClusterAccess};
+use crate::cluster::{network, Cluster, ClusterAccess, LaunchOptions};
 use crate::measure::ms;
 use crate::workload::{LoadSpec, OpenLoop, DEFAULT_KEYS};
 use crate::Error;
@@ -62,6 +62,8 @@ pub struct Runner<'a> {
     pub library: &'a Path,
     /// The `quorate` binary, for private clusters and for consumers.
     pub binary: &'a Path,
+    /// Whether a private cluster uses TLS and ACLs.
+    pub secure: bool,
     /// Set from outside to end the drill early. The drill undoes its fault first.
     pub interrupt: &'a AtomicBool,
     /// Receives a line for each step.
@@ -251,10 +253,11 @@ impl Runner<'_> {
     fn start_private(&self, plan: &Plan) -> Result<Cluster, Error> {
         const RESTART_OBSERVERS: &str = "1s";
         (self.progress)("starting a private cluster");
+        let launch = LaunchOptions { secure: self.secure, ..self.binary.into() };
         let mut cluster = if plan.requires(Requirement::Networks) {
-            Cluster::start_on_networks(self.binary, RESTART_OBSERVERS)?
+            Cluster::start_on_networks(launch, RESTART_OBSERVERS)?
         } else {
-            Cluster::start_with(self.binary, RESTART_OBSERVERS)?
+            Cluster::start_with(launch, RESTART_OBSERVERS)?
         };
         if plan.requires(Requirement::Volumes) {
             cluster.move_to_volumes(|files: &FileLayout| {
@@ -275,6 +278,7 @@ impl Runner<'_> {
         report: &mut Report,
     ) -> Result<(), Error> {
         report.cluster_id = client.cluster_id().to_string();
+        report.secure = access.security.is_tls();
         let data_nodes = Topology::fetch(client).await?.data_nodes().count();
         let partitions = report.plan.load.partitions.unwrap_or(u32::try_from(data_nodes).unwrap_or(u32::MAX));
         let topic = canary::prepare(self, client, partitions).await?;

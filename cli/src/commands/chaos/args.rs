@@ -104,4 +104,7 @@ pub struct RunOptions {
     /// Print what would be done, and change nothing
     #[arg(long)]
     pub dry_run: bool,
+    /// Use TLS and ACLs in the private cluster
+    #[arg(long)]
+    pub secure: bool,
 }

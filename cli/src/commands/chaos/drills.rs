@@ -30,6 +30,8 @@ pub struct Session<'a> {
     output: &'a Output,
     installed: quorate_chaos::cluster::ClusterAccess,
     binary: PathBuf,
+    /// Whether private clusters use TLS and ACLs.
+    secure: bool,
     interrupt: Arc<AtomicBool>,
     /// Runs the task that listens for signals.
     _signals: tokio::runtime::Runtime,
@@ -39,6 +41,7 @@ impl<'a> Session<'a> {
     pub fn new(
         config: &'a Config,
         library: &'a Library,
+        secure: bool,
         global: &GlobalArgs,
         output: &'a Output,
     ) -> Result<Self, CliError> {
@@ -58,13 +61,14 @@ impl<'a> Session<'a> {
             installed.profile.observers.clone_from(&config.observers);
         }
         let binary = std::env::current_exe().map_err(failed)?;
-        Ok(Self { config, library, output, installed, binary, interrupt, _signals: signals })
+        Ok(Self { config, library, output, installed, binary, secure, interrupt, _signals: signals })
     }
 
     pub fn weekly(&self, now: bool, private: bool, options: &RunOptions) -> Result<ExitCode, CliError> {
         let seed = options.seed.unwrap_or_else(fresh_seed);
         let cluster = if private { ClusterKind::Private } else { ClusterKind::Installed };
         let plan = self.config.weekly_plan(seed, cluster).map_err(invalid)?;
+        self.check_secure_flag(&plan)?;
         let schedule = &self.config.schedule;
         // The moment is not derived from the seed: the printed seed must not announce it.
         let draw = || schedule.draw(Timestamp::now(), reserved_time(&plan), &mut rand::rng()).map_err(invalid);
@@ -104,6 +108,7 @@ impl<'a> Session<'a> {
         for name in names {
             for plan in resolve(name)? {
                 let plan = if installed { plan.installed().map_err(invalid)? } else { plan };
+                self.check_secure_flag(&plan)?;
                 let seed = options.seed.or(plan.seed).unwrap_or_else(fresh_seed);
                 self.with_runner(|runner| runner.validate(&plan, seed)).map_err(invalid)?;
                 drills.push((if short { plan.shortened() } else { plan }, seed));
@@ -116,6 +121,14 @@ impl<'a> Session<'a> {
         self.execute(&drills, None)
     }
 
+    fn check_secure_flag(&self, plan: &Plan) -> Result<(), CliError> {
+        if self.secure && plan.cluster == ClusterKind::Installed {
+            let error = CliError::usage("--secure applies only to a private cluster");
+            return Err(error.with_hint("for an installed cluster with TLS, use --profile"));
+        }
+        Ok(())
+    }
+
     fn with_runner<T>(&self, action: impl FnOnce(&Runner<'_>) -> T) -> T {
         let output = self.output;
         action(&Runner {
@@ -123,6 +136,7 @@ impl<'a> Session<'a> {
             installed: &self.installed,
             library: self.library.dir(),
             binary: &self.binary,
+            secure: self.secure,
             interrupt: &self.interrupt,
             progress: &|line| output.note(&wrap_line(&format!("  {line}"))),
         })
@@ -153,6 +167,7 @@ impl<'a> Session<'a> {
 
     fn place(&self, plan: &Plan) -> String {
         match plan.cluster {
+            ClusterKind::Private if self.secure => "a secure private cluster".to_owned(),
             ClusterKind::Private => "a private cluster".to_owned(),
             ClusterKind::Installed => self.installed.profile.observers.join(","),
         }

@@ -15,7 +15,7 @@ use crate::support::error::CliError;
 use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 
-use args::{ChaosArgs, ChaosCommand};
+use args::{ChaosArgs, ChaosCommand, RunOptions};
 use drills::Session;
 
 const DEFAULT_CONFIG: &str = "chaos.toml";
@@ -29,10 +29,12 @@ pub fn run(args: ChaosArgs, global: &GlobalArgs, output: &Output) -> Result<Exit
     let config = file.as_deref().map(Config::read).transpose().map_err(invalid)?.unwrap_or_default();
     let dir = args.library.or_else(|| config.library.clone()).unwrap_or_else(|| PathBuf::from(DEFAULT_LIBRARY));
     let library = Library::new(dir, config.signing_key.clone(), config.schedule.zone());
-    let session = || Session::new(&config, &library, global, output);
+    let session = |options: &RunOptions| Session::new(&config, &library, options.secure, global, output);
     match args.command {
-        ChaosCommand::Weekly { now, private, options } => session()?.weekly(now, private, &options),
-        ChaosCommand::Run { plans, short, installed, options } => session()?.run(&plans, short, installed, &options),
+        ChaosCommand::Weekly { now, private, options } => session(&options)?.weekly(now, private, &options),
+        ChaosCommand::Run { plans, short, installed, options } => {
+            session(&options)?.run(&plans, short, installed, &options)
+        }
         ChaosCommand::Plans { name } => drills::list_plans(name.as_deref(), output),
         ChaosCommand::List => reports::list(&library, output),
         ChaosCommand::Show { report } => reports::show(&library, report, output),

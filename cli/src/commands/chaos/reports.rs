@@ -149,6 +149,7 @@ pub fn brief(report: &Report, library: &Library) -> Value {
         "known_failure": report.plan.known_failure,
         "started_at": report.started_at,
         "seed": report.seed,
+        "secure": report.secure,
         "gap_ms": report.measured.gap_ms,
         "takeover_ms": report.measured.takeover_ms,
         "unmoved_pause_ms": report.measured.unmoved_pause_ms,

@@ -1,6 +1,7 @@
 //! `quorate chaos`: guards, undo, failing verdicts and the library. Drills with time objectives are in `timing`.
 
 mod installed;
+mod secure;
 
 use std::path::Path;
 use std::process::Command;

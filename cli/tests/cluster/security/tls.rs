@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures::stream::{self, StreamExt};
 use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_chaos::measure::metrics::scrape_secure;
 use quorate_client::{Client, Credentials, Record, SecurityConfig};
 use quorate_proto::convert::PROTOCOL_VERSION;
 use quorate_proto::ids::{ClusterId, DiskId, GroupId, NodeId};
@@ -17,7 +18,7 @@ use quorate_proto::internal::{session_up, Envelope, ExitNoticeRequest, Frame, He
 use quorate_tls::issue::{write_public, Authority};
 use quorate_tls::{CertificateInfo, ClientStream, Connector, HandshakeError, Identity};
 use quorate_tls::{Listener, NodeTls, TlsFiles};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 use tonic::{Code, Status};
 
@@ -136,10 +137,8 @@ impl Secured {
 
     /// The value of a metric of node 1.
     async fn metric(&self, admin: &Connector, name: &str) -> Option<f64> {
-        let socket = TcpStream::connect(self.cluster.ports().node_metrics(1)).await.ok()?;
-        let (mut stream, mut page) = (admin.connect_http1("127.0.0.1", socket).await.ok()?, String::new());
-        stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: test\r\n\r\n").await.ok()?;
-        stream.read_to_string(&mut page).await.ok()?;
+        let security = SecurityConfig::new(admin.clone(), Credentials::none());
+        let page = scrape_secure(self.cluster.ports().node_metrics(1), &security).await.ok()?;
         page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
     }
 
