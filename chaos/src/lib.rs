@@ -5,6 +5,7 @@
 //! - [`workload`]: open-loop and closed-loop load generators.
 //! - [`audit`]: reads a load back and accounts for every record.
 //! - [`group`]: a consumer group of real processes, and its audit.
+//! - [`kafka`]: a load of real Kafka clients, and its audit.
 //! - [`measure`]: latency, gaps, resource usage, metrics and failover statistics.
 //!
 //! The commands that are built from them:
@@ -18,6 +19,7 @@ pub mod cluster;
 pub mod drill;
 mod error;
 pub mod group;
+pub mod kafka;
 pub mod measure;
 pub mod verify;
 pub mod workload;

@@ -105,6 +105,12 @@ impl Ledger {
         }
     }
 
+    /// The run ID of the load.
+    #[must_use]
+    pub fn run(&self) -> u64 {
+        self.run
+    }
+
     /// Record `index` was handed to the SDK.
     pub fn sent(&mut self, index: u64) {
         let at = usize::try_from(index).expect("record numbers fit in memory");

@@ -57,7 +57,7 @@ fn every_built_in_plan_passes_or_is_a_known_failure() {
             let reasons = drill["reasons"].as_array().expect("a list");
             drill["known_failure"].is_string() && reasons.iter().all(|reason| reason.to_string().contains("(limit "))
         }
-        Some("skipped") if !privileged => {
+        Some("skipped") if !privileged || drill["reasons"].to_string().contains("kcat is missing") => {
             common::skipped(&format!("{}: {}", drill["name"], drill["reasons"]));
             true
         }

@@ -31,6 +31,7 @@ pub fn builtin() -> impl Iterator<Item = (Plan, &'static str)> {
         "leader-and-observer-killed",
         "consumer-killed",
         "consumer-and-leader-killed",
+        "kafka-leader-killed",
         "everything-killed",
         "leader-paused",
         "full-cut",

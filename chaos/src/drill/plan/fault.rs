@@ -124,6 +124,8 @@ pub enum Target {
     AllObservers,
     /// A member of the drill's own group. If the fault also kills a leader, it owns one of that node's partitions.
     Consumer,
+    /// The data node that coordinates the drill's Kafka group.
+    KafkaCoordinator,
     /// The data node or observer with this name.
     #[serde(untagged)]
     Named(String),

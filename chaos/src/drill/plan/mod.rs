@@ -80,6 +80,8 @@ pub struct Load {
     pub partitions: Option<u32>,
     /// Member processes of a consumer group that reads the canary topic; 0 = no group.
     pub consumers: u32,
+    /// Whether Kafka clients also produce to the canary topic at `rate`, and consume it in a group. Needs `kcat`.
+    pub kafka: bool,
     /// Load before the first fault.
     #[serde(with = "humantime_serde")]
     pub warmup: Duration,
@@ -91,7 +93,7 @@ pub struct Load {
 impl Default for Load {
     fn default() -> Self {
         let margin = Duration::from_secs(5);
-        Self { rate: 200, size: 200, partitions: None, consumers: 0, warmup: margin, cooldown: margin }
+        Self { rate: 200, size: 200, partitions: None, consumers: 0, kafka: false, warmup: margin, cooldown: margin }
     }
 }
 
@@ -131,6 +133,9 @@ pub struct Objectives {
     /// Longest time from the commit of a record until a consumer's ack of it is durable.
     #[serde(with = "humantime_serde")]
     pub max_effect_gap: Option<Duration>,
+    /// Longest time between two acknowledgements of one partition that a Kafka producer received.
+    #[serde(with = "humantime_serde")]
+    pub max_kafka_gap: Option<Duration>,
 }
 
 /// Conditions that end a drill early.
@@ -240,7 +245,20 @@ impl Plan {
         }
         let records = (self.nominal_duration() + self.abort.recovery).as_secs_f64() * f64::from(load.rate);
         require(records <= MAX_RECORDS, "load.rate", "the drill could exceed 20 million records; lower the rate")?;
-        self.validate_consumers(records)
+        self.validate_consumers(records)?;
+        self.validate_kafka(records)
+    }
+
+    fn validate_kafka(&self, records: f64) -> Result<(), Error> {
+        if self.load.kafka {
+            // The audit of the SDK's group expects the records of one load only.
+            require(self.load.consumers == 0, "load.consumers", "cannot be combined with `load.kafka`")?;
+            let problem = "a drill with Kafka clients could exceed 2 million records; lower the rate";
+            return require(records <= MAX_CONSUMED_RECORDS, "load.rate", problem);
+        }
+        let targets_coordinator = self.faults.iter().any(|fault| fault.targets.contains(&Target::KafkaCoordinator));
+        let needs_kafka = targets_coordinator || self.objectives.max_kafka_gap.is_some();
+        require(!needs_kafka, "load.kafka", "must be true for `kafka-coordinator` and `max_kafka_gap`")
     }
 
     fn validate_consumers(&self, records: f64) -> Result<(), Error> {

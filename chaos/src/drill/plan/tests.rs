@@ -31,6 +31,8 @@ fn an_invalid_plan_is_refused_with_the_name_of_the_key() {
         (format!("[load]\nconsumers = 3\n{}percent = 3\n", loss.replace("leader", "consumer")), "faults[0].targets"),
         (format!("[objectives]\nmax_effect_gap = \"5s\"\n{KILL}"), "load.consumers"),
         (format!("[load]\nconsumers = 3\n[objectives]\nmax_takeover = \"1s\"\n{KILL}"), "objectives.max_takeover"),
+        (KILL.replace("leader", "kafka-coordinator"), "load.kafka"),
+        (format!("[load]\nkafka = true\nconsumers = 3\n{KILL}"), "load.consumers"),
         ("faults = []".to_owned(), "faults"),
         (String::new(), "faults"),
     ] {

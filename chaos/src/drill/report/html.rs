@@ -7,6 +7,7 @@ use super::chart::{self, TrendPoint};
 use super::{format_ms, format_optional_ms, Failover, Report, Verdict};
 use crate::drill::plan::{ClusterKind, WEEKLY};
 use crate::group::GroupAudit;
+use crate::kafka::KafkaAudit;
 
 /// Rows of a report's failover table. The JSON file has all of them.
 const MAX_FAILOVER_ROWS: usize = 12;
@@ -145,6 +146,7 @@ fn results(report: &Report) -> Markup {
         }
         @if audit.unconfirmed > 0 { p.bad { (audit.unconfirmed) " acknowledged records were not read back." } }
         @if let Some(audit) = &report.group_audit { (group_audit(audit)) }
+        @if let Some(audit) = &report.kafka_audit { (kafka_audit(audit, report.measured.kafka_gap_ms)) }
         @if !report.checks.is_empty() {
             h2 { "Checks after recovery" }
             table {
@@ -181,6 +183,29 @@ fn group_audit(audit: &GroupAudit) -> Markup {
                 @for (_, count) in &counts { td.number { (count) } }
                 @for (_, count) in &errors { td.number.bad[*count > 0] { (count) } }
                 td.number.bad[audit.lag > Some(0)] { @if let Some(lag) = audit.lag { (lag) } @else { "-" } }
+            }
+        }
+    }
+}
+
+fn kafka_audit(audit: &KafkaAudit, gap_ms: Option<f64>) -> Markup {
+    let KafkaAudit { log, group, redelivered, .. } = audit;
+    let counts = [
+        ("Sent", log.sent),
+        ("Acknowledged", log.acknowledged),
+        ("Consumed", group.read),
+        ("Redelivered", *redelivered),
+    ];
+    let errors =
+        [("Lost", log.lost), ("Duplicate", log.duplicate), ("Reordered", log.reordered), ("Unconsumed", group.lost)];
+    html! {
+        h2 { "Audit of the Kafka clients" }
+        table {
+            tr { @for (name, _) in counts.iter().chain(&errors) { th.number { (name) } } th.number { "Longest gap" } }
+            tr {
+                @for (_, count) in &counts { td.number { (count) } }
+                @for (_, count) in &errors { td.number.bad[*count > 0] { (count) } }
+                td.number { (format_optional_ms(gap_ms)) }
             }
         }
     }

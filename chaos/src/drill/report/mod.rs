@@ -14,6 +14,7 @@ pub use verdict::{Judgement, Objective, Verdict};
 use super::plan::Plan;
 use crate::audit::Audit;
 use crate::group::GroupAudit;
+use crate::kafka::KafkaAudit;
 
 /// The value of [`Report::schema`].
 pub const SCHEMA: &str = "quorate.drill.v1";
@@ -57,6 +58,8 @@ pub struct Report {
     pub audit: Audit,
     /// The audit of the consumer group; absent if the drill had none.
     pub group_audit: Option<GroupAudit>,
+    /// The audit of the Kafka clients; absent if the drill had none.
+    pub kafka_audit: Option<KafkaAudit>,
     /// What the canary client measured.
     #[serde(flatten)]
     pub measured: Measurements,
@@ -140,6 +143,8 @@ pub struct Measurements {
     pub unmoved_pause_ms: Option<f64>,
     /// Longest time from the commit of a record until a consumer's ack of it was durable.
     pub effect_gap_ms: Option<f64>,
+    /// Longest time between two acknowledgements of one partition that a Kafka producer received.
+    pub kafka_gap_ms: Option<f64>,
 }
 
 /// A check that a passing drill must satisfy.
@@ -213,6 +218,7 @@ impl Report {
             faults: Vec::new(),
             audit: Audit::default(),
             group_audit: None,
+            kafka_audit: None,
             measured: Measurements::default(),
             checks: Vec::new(),
             failovers: Vec::new(),

@@ -129,9 +129,11 @@ impl Report {
         }
         let records = counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"));
         let group = self.group_audit.iter().flat_map(|audit| audit.violations(self.aborted.is_none()));
+        let kafka = self.kafka_audit.iter().flat_map(|audit| audit.violations(self.aborted.is_none()));
         let checks = self.checks.iter().filter(|check| !check.passed);
         records
             .chain(group)
+            .chain(kafka)
             .chain(checks.map(|check| format!("check failed: {}: {}", check.name, check.detail)))
             .collect()
     }
@@ -164,6 +166,7 @@ impl Report {
                 measured.unmoved_pause_ms,
             ),
             time("max_effect_gap", "Effect gap (commit to ack)", declared.max_effect_gap, measured.effect_gap_ms),
+            time("max_kafka_gap", "Longest gap of a Kafka producer", declared.max_kafka_gap, measured.kafka_gap_ms),
         ]
         .into_iter()
         .flatten()
@@ -185,7 +188,7 @@ mod tests {
     #[test]
     fn any_broken_guarantee_or_missed_objective_fails() {
         assert_eq!(verdict_after(|_| {}), Verdict::Pass);
-        let changes: [fn(&mut Report); 13] = [
+        let changes: [fn(&mut Report); 14] = [
             |report| report.audit.lost = 1,
             |report| report.audit.duplicate = 1,
             |report| report.audit.reordered = 1,
@@ -198,6 +201,7 @@ mod tests {
             |report| report.measured.redundancy_ms = None,
             |report| report.group_audit = Some(GroupAudit { stale_acks: 1, lag: Some(0), ..GroupAudit::default() }),
             |report| report.group_audit = Some(GroupAudit { lag: Some(1), ..GroupAudit::default() }),
+            |report| report.kafka_audit = Some(crate::kafka::KafkaAudit::default()),
             |report| report.plan.objectives.max_effect_gap = Some(Duration::from_secs(5)),
         ];
         for (number, change) in changes.into_iter().enumerate() {

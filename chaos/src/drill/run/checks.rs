@@ -93,6 +93,15 @@ async fn examine(client: &Client, partition: &PartitionDescription) -> Finding {
     }
 }
 
+/// Reports the deletion of one of the drill's groups.
+pub(super) fn group_deleted(group: &str, result: Result<(), Error>) -> Check {
+    Check {
+        name: "Consumer group deleted".to_owned(),
+        passed: result.is_ok(),
+        detail: result.map_or_else(|error| error.to_string(), |()| format!("group {group} and its offsets are gone")),
+    }
+}
+
 /// The ID of the newest failover on record.
 pub(super) async fn newest_failover(client: &Client) -> Result<u64, Error> {
     Ok(client.admin().list_failovers(1).await?.failovers.last().map_or(0, |failover| failover.id))

@@ -117,11 +117,6 @@ impl Consumers {
 
     /// Ends the members and deletes the group.
     pub(super) async fn delete(self) -> Check {
-        let error = self.0.delete().await.err();
-        Check {
-            name: "Consumer group deleted".to_owned(),
-            passed: error.is_none(),
-            detail: error.map_or_else(|| format!("group {GROUP} and its offsets are gone"), |error| error.to_string()),
-        }
+        super::checks::group_deleted(GROUP, self.0.delete().await)
     }
 }

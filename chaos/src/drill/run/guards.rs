@@ -39,11 +39,12 @@ pub(super) fn check_blackout(schedule: &Schedule, plan: &Plan) -> Result<(), Ski
     Err(SkipCause::Blackout.because(format!("the drill would overlap the blackout from {from} to {to}")))
 }
 
-/// Checks that this machine can inject the plan's faults.
+/// Checks that this machine can run the plan's load and inject its faults.
 pub(super) fn check_machine(plan: &Plan) -> Result<(), Skip> {
     let networks = plan.requires(Requirement::Networks).then(network::unavailable).flatten();
     let volumes = || plan.requires(Requirement::Volumes).then(volume::unavailable).flatten();
-    networks.or_else(volumes).map_or(Ok(()), |reason| Err(SkipCause::Unsupported.because(reason)))
+    let kafka = || plan.load.kafka.then(crate::kafka::unavailable).flatten();
+    networks.or_else(volumes).or_else(kafka).map_or(Ok(()), |reason| Err(SkipCause::Unsupported.because(reason)))
 }
 
 /// Returns a snapshot in which the cluster is fully healthy.

@@ -43,6 +43,7 @@ use crate::audit::end_offsets;
 use crate::cluster::layout::{FileLayout, NODES};
 use crate::cluster::volume::Volume;
 use crate::cluster::{network, Cluster, ClusterAccess, LaunchOptions};
+use crate::kafka::{self, KafkaLoad};
 use crate::measure::ms;
 use crate::workload::{LoadSpec, OpenLoop, DEFAULT_KEYS};
 use crate::Error;
@@ -77,6 +78,7 @@ struct Stage<'a> {
     topic: &'a str,
     partitions: u32,
     consumers: Option<&'a Consumers>,
+    kafka: Option<KafkaLoad>,
     lock: Option<&'a ClusterLock>,
 }
 
@@ -209,6 +211,7 @@ impl Runner<'_> {
     }
 
     async fn check_installed(&self, plan: &mut Plan, seed: u64) -> Result<Vec<String>, NotStarted> {
+        check_machine(plan)?;
         let client = self.installed.connect().await.map_err(unhealthy)?;
         let mut topology = guards::wait_until_healthy(&client).await.map_err(unhealthy)?;
         if plan.name == WEEKLY {
@@ -286,10 +289,18 @@ impl Runner<'_> {
             0 => None,
             count => Some(Consumers::start(self, client, access, &topic, count).await?),
         };
-        let stage = Stage { client, access, topic: &topic, partitions, consumers: consumers.as_ref(), lock };
+        let mut kafka = None;
+        if report.plan.load.kafka {
+            (self.progress)(&format!("starting Kafka producers, and a consumer in group {}", kafka::GROUP));
+            kafka = Some(KafkaLoad::start(client, access, &topic, report.plan.load.rate).await?);
+        }
+        let stage = Stage { client, access, topic: &topic, partitions, consumers: consumers.as_ref(), kafka, lock };
         let result = self.load_and_check(stage, injector, report).await;
         if let Some(consumers) = consumers {
             report.checks.push(consumers.delete().await);
+        }
+        if report.plan.load.kafka {
+            report.checks.push(checks::group_deleted(kafka::GROUP, KafkaLoad::delete_group(client).await));
         }
         result
     }
@@ -301,7 +312,7 @@ impl Runner<'_> {
         mut injector: Injector<'_>,
         report: &mut Report,
     ) -> Result<(), Error> {
-        let Stage { client, access, topic, partitions, consumers, lock } = stage;
+        let Stage { client, access, topic, partitions, consumers, kafka, lock } = stage;
         let (plan, seed) = (report.plan.clone(), report.seed);
         let baseline = guards::wait_until_healthy(client).await?;
         let (from, known_failover) = (end_offsets(client, topic).await?, checks::newest_failover(client).await?);
@@ -324,6 +335,7 @@ impl Runner<'_> {
             partitions,
             load: run,
             consumers,
+            kafka: kafka.as_ref(),
             monitor,
             lock,
         };
@@ -351,6 +363,12 @@ impl Runner<'_> {
         if let Some(consumers) = consumers {
             (self.progress)("auditing the consumer group");
             consumers.audit(&stats, origin, &outcome.episodes, report).await;
+        }
+        if let Some(kafka) = kafka {
+            (self.progress)("auditing the Kafka clients");
+            let outcome = kafka.finish(report.aborted.is_none()).await;
+            (report.kafka_audit, report.measured.kafka_gap_ms) = (Some(outcome.audit), outcome.gap.map(ms));
+            report.findings.extend(outcome.findings.iter().map(|finding| format!("Kafka: {finding}")));
         }
 
         (self.progress)("reading the canary back and comparing replicas");

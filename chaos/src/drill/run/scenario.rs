@@ -21,8 +21,10 @@ use super::measurements::Episode;
 use super::monitor::Monitor;
 use super::topology::{summarise, Topology};
 use super::{guards, Runner};
+use crate::audit::end_offsets;
 use crate::drill::plan::{Fault, FaultKind, Plan};
 use crate::drill::report::{format_ms, FaultRecord};
+use crate::kafka::KafkaLoad;
 use crate::measure::ms;
 use crate::verify::{verify, ScanProgress};
 use crate::workload::LoadTracker;
@@ -34,6 +36,8 @@ const POLL: Duration = Duration::from_millis(50);
 const RECOVERY_POLL: Duration = Duration::from_millis(200);
 /// A cluster that stays healthy for this long after a fault, without any evidence of it, was not affected.
 const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest wait for the Kafka clients to make progress on a healthy cluster.
+const KAFKA_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The context in which a scenario runs.
 pub(super) struct Scenario<'a> {
@@ -45,6 +49,7 @@ pub(super) struct Scenario<'a> {
     pub(super) partitions: u32,
     pub(super) load: LoadTracker,
     pub(super) consumers: Option<&'a Consumers>,
+    pub(super) kafka: Option<&'a KafkaLoad>,
     pub(super) monitor: Monitor,
     pub(super) lock: Option<&'a ClusterLock>,
 }
@@ -63,7 +68,8 @@ impl Scenario<'_> {
         let mut random = StdRng::seed_from_u64(self.seed);
         self.wait(self.plan.load.warmup, &[]).await?;
         for (number, fault) in self.plan.faults.iter().enumerate() {
-            let topology = guards::wait_until_healthy(self.client).await?;
+            let kafka_coordinator = self.wait_for_kafka().await?;
+            let topology = Topology { kafka_coordinator, ..guards::wait_until_healthy(self.client).await? };
             let victims = topology.select(number, fault, Some(self.topic), &mut random)?;
             for group in guards::simultaneous(fault, &victims) {
                 // Check again immediately before each fault, and take process IDs from that same snapshot.
@@ -76,6 +82,19 @@ impl Scenario<'_> {
             }
         }
         self.wait(self.plan.load.cooldown, &[]).await
+    }
+
+    /// Waits until the Kafka group has committed the current end of the topic, so that a fault meets working clients.
+    /// Returns the group's coordinator, or `None` if the drill has no Kafka clients.
+    async fn wait_for_kafka(&self) -> Result<Option<u64>, Error> {
+        let Some(kafka) = self.kafka else { return Ok(None) };
+        let (started, ends) = (Instant::now(), end_offsets(self.client, self.topic).await?);
+        loop {
+            match kafka.check_progress(&ends).await {
+                Err(_) if started.elapsed() < KAFKA_TIMEOUT => self.wait(RECOVERY_POLL, &[]).await?,
+                result => return result.map(Some),
+            }
+        }
     }
 
     /// One fault, from full redundancy to full redundancy.

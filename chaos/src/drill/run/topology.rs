@@ -23,6 +23,8 @@ pub(super) struct Topology {
     /// Sorted by name, so that a seed selects the same victims every time.
     pub(super) nodes: Vec<NodeDescription>,
     pub(super) partitions: Vec<PartitionDescription>,
+    /// The data node that coordinates the drill's Kafka group. While it is unknown, every data node counts as that.
+    pub(super) kafka_coordinator: Option<u64>,
 }
 
 pub(super) fn is_observer(node: &NodeDescription) -> bool {
@@ -35,7 +37,11 @@ impl Topology {
         let mut nodes = admin.list_nodes().await?.nodes;
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         let topics = admin.list_topics().await?.topics;
-        Ok(Self { nodes, partitions: topics.into_iter().flat_map(|topic| topic.partition).collect() })
+        Ok(Self {
+            nodes,
+            partitions: topics.into_iter().flat_map(|topic| topic.partition).collect(),
+            kafka_coordinator: None,
+        })
     }
 
     /// What a healthy private cluster looks like. Lets a plan be checked before the cluster is started.
@@ -49,7 +55,7 @@ impl Topology {
         };
         let servers = (1..=NODES).map(|id| node("server", "node", id));
         let nodes = servers.chain((1..=NODES).map(|id| node("observer", "observer", id))).collect();
-        let mut topology = Self { nodes, partitions: Vec::new() };
+        let mut topology = Self { nodes, partitions: Vec::new(), kafka_coordinator: None };
         topology.add_partition_on_every_node();
         topology
     }
@@ -111,6 +117,7 @@ impl Topology {
             let matches = |node: &&NodeDescription| match target {
                 Target::Leader => !is_observer(node) && leads(node.id),
                 Target::RandomNode | Target::AllNodes => !is_observer(node),
+                Target::KafkaCoordinator => !is_observer(node) && self.kafka_coordinator.is_none_or(|id| id == node.id),
                 Target::ObserverLeader => is_observer(node) && node.state == "leader",
                 Target::RandomObserver | Target::AllObservers => is_observer(node),
                 Target::Named(name) => node.name == *name,
@@ -120,7 +127,8 @@ impl Topology {
             let Some(&one) = candidates.choose(random) else {
                 let target = serde_json::to_string(target).unwrap_or_default();
                 let selectors =
-                    "leader, random-node, all-nodes, observer-leader, random-observer, all-observers, consumer";
+                    "leader, random-node, all-nodes, observer-leader, random-observer, all-observers, consumer, \
+                     kafka-coordinator";
                 return Err(invalid(format!("{target} selects no further node; use a node's name or {selectors}")));
             };
             if is_observer(one) && !fault.kind.applies_to_observers() {

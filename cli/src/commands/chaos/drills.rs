@@ -293,7 +293,14 @@ pub fn list_plans(name: Option<&str>, output: &Output) -> Result<ExitCode, CliEr
             let known = plan.known_failure.as_ref().map_or(String::new(), |why| format!(" Known failure: {why}"));
             vec![
                 plan.name.clone(),
-                if needs_root(plan) { "root" } else { "-" }.to_owned(),
+                if needs_root(plan) {
+                    "root"
+                } else if plan.load.kafka {
+                    "kcat"
+                } else {
+                    "-"
+                }
+                .to_owned(),
                 plan.description.clone() + &known,
             ]
         };

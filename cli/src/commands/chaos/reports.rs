@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use quorate_chaos::drill::library::{Contents, Library, Note};
 use quorate_chaos::drill::report::{format_ms, format_optional_ms, Report, Verdict};
 use quorate_chaos::group::GroupAudit;
+use quorate_chaos::kafka::KafkaAudit;
 use serde_json::{json, Value};
 
 use crate::support::error::{print_stderr, CliError, Exit};
@@ -154,8 +155,10 @@ pub fn brief(report: &Report, library: &Library) -> Value {
         "takeover_ms": report.measured.takeover_ms,
         "unmoved_pause_ms": report.measured.unmoved_pause_ms,
         "effect_gap_ms": report.measured.effect_gap_ms,
+        "kafka_gap_ms": report.measured.kafka_gap_ms,
         "audit": report.audit,
         "group_audit": report.group_audit,
+        "kafka_audit": report.kafka_audit,
         "report": library.path_of(report, "html").display().to_string(),
         "report_json": library.path_of(report, "json").display().to_string(),
     })
@@ -189,6 +192,15 @@ pub fn summary(report: &Report, library: &Library, output: &Output) {
             );
             output
                 .paragraph("", &format!("takeover {takeover}, unmoved partitions paused {pause}, effect gap {effect}"));
+        }
+        if let Some(KafkaAudit { log, group, redelivered, .. }) = &report.kafka_audit {
+            let records = format!(
+                "{} sent, {} acknowledged; {} lost, {} duplicate, {} reordered",
+                log.sent, log.acknowledged, log.lost, log.duplicate, log.reordered
+            );
+            output.paragraph("kafka", &records);
+            let gap = format_optional_ms(measured.kafka_gap_ms);
+            output.paragraph("", &format!("{} consumed, {redelivered} again; longest gap {gap}", group.read));
         }
     }
     output.line(&format!("  report   {}", library.path_of(report, "html").display()));

@@ -95,6 +95,10 @@ fn a_blackout_or_a_missing_tool_skips_the_drill() {
     without_tools.env("PATH", dir.path());
     let drill = expect(&run(chaos(without_tools, dir.path(), &["run", "full-cut"])), 3, "skipped");
     assert!(["root", "is missing"].iter().any(|why| drill["reasons"].to_string().contains(why)), "{drill}");
+    let mut without_kcat = Command::new(common::binary());
+    without_kcat.env("PATH", dir.path());
+    let drill = expect(&run(chaos(without_kcat, dir.path(), &["run", "kafka-leader-killed"])), 3, "skipped");
+    assert!(drill["reasons"].to_string().contains("kcat is missing"), "{drill}");
 
     write(dir.path(), "chaos.toml", "[schedule]\nblackouts = [{ from = \"00:00\", to = \"00:00\" }]\n");
     let drill = expect(&offline(dir.path(), &["weekly", "--now", "--private"]), 3, "skipped");

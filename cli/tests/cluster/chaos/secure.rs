@@ -1,11 +1,12 @@
 //! Drills, benchmarks and `verify` on clusters with TLS and ACLs.
 
+use std::path::Path;
 use std::process::Command;
 
 use quorate_chaos::cluster::Cluster;
 
 use super::{chaos, expect, offline, run, write};
-use crate::common::{self, pipe, quorate};
+use crate::common::{self, pipe, quorate, until};
 use crate::security::fixture::{separate, User};
 
 const PASSWORD: &str = "correct horse";
@@ -13,6 +14,14 @@ const PASSWORD: &str = "correct horse";
 /// It has no objectives, because other tests share the machine.
 const PLAN: &str = "name = \"secure\"\nload = { rate = 50, consumers = 2, warmup = \"1s\", cooldown = \"1s\" }\n\
                     [[faults]]\nkind = \"kill\"\ntargets = [\"consumer\", \"leader\"]\n";
+
+/// A secure cluster that a drill's health guard accepts.
+fn healthy_cluster(dir: &Path) -> Cluster {
+    let cluster = separate();
+    let dry_run = || run(chaos(cluster.command(), dir, &["weekly", "--now", "--dry-run"]));
+    until("a healthy cluster", || (dry_run().code() == 0).then_some(()));
+    cluster
+}
 
 /// Grants what `docs/operations/chaos.md` lists, on the topics and groups that match `pattern`.
 fn grant_rights(cluster: &Cluster, user: &str, pattern: &str) {
@@ -32,7 +41,8 @@ fn as_chaos_user(cluster: &Cluster) -> Command {
 
 #[test]
 fn a_consumer_drill_needs_only_the_documented_rights_and_a_password() {
-    let (cluster, dir) = (separate(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = healthy_cluster(dir.path());
     write(dir.path(), "plan.toml", PLAN);
     let done = run(chaos(as_chaos_user(&cluster), dir.path(), &["run", "plan.toml", "--installed"]));
     let drill = expect(&done, 0, "pass");
@@ -44,7 +54,8 @@ fn a_consumer_drill_needs_only_the_documented_rights_and_a_password() {
 #[test]
 #[ignore = "long: a drill and five benchmarks"]
 fn the_weekly_job_verify_and_the_benchmarks_work_with_a_profile() {
-    let (cluster, dir) = (separate(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = healthy_cluster(dir.path());
     let user = User::new(&cluster, "chaos");
     ["chaos-*", "bench-*"].into_iter().for_each(|pattern| grant_rights(&cluster, "chaos", pattern));
     write(dir.path(), "chaos.toml", "[weekly]\nload.consumers = 2\nobjectives.max_gap = \"20s\"\n");
@@ -72,4 +83,28 @@ fn private_drills_and_benchmarks_can_be_secure() {
     assert_eq!(expect(&offline(dir.path(), &["run", "plan.toml", "--secure"]), 0, "pass")["secure"], true);
     let args = ["bench", "failover", "--private", "--secure", "--repeat", "1", "--output", "json"];
     assert_eq!(common::quorate_offline(&args).ok().json()["settings"]["secure"], true);
+}
+
+#[test]
+#[ignore = "long: needs kcat, and runs two drills"]
+fn the_kafka_drill_accounts_for_every_record_with_a_certificate_or_a_password() {
+    if let Some(reason) = quorate_chaos::kafka::unavailable() {
+        return common::skipped(&reason);
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = healthy_cluster(dir.path());
+    // The objectives are for a quiet machine, and `timing` checks them.
+    let plan = common::quorate_offline(&["chaos", "plans", "kafka-leader-killed"]).ok().text();
+    write(dir.path(), "plan.toml", plan.split("[objectives]").next().unwrap());
+    for command in [cluster.command(), as_chaos_user(&cluster)] {
+        let done = run(chaos(command, dir.path(), &["run", "plan.toml", "--installed", "--short"]));
+        let drill = expect(&done, 0, "pass");
+        let audit = &drill["kafka_audit"];
+        assert!(audit["log"]["sent"].as_u64() > Some(1_000) && drill["kafka_gap_ms"].is_number(), "{drill}");
+        assert!(
+            audit["log"]["read"] == audit["log"]["sent"] && audit["group"]["read"] == audit["log"]["sent"],
+            "{drill}"
+        );
+        assert!(!quorate(&cluster, &["group", "list"]).ok().text().contains("chaos-kafka"));
+    }
 }
