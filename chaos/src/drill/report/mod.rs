@@ -14,6 +14,7 @@ pub use verdict::{Judgement, Objective, Verdict};
 use super::plan::Plan;
 use crate::audit::Audit;
 use crate::group::GroupAudit;
+use crate::kafka::KafkaAudit;
 
 /// The value of [`Report::schema`].
 pub const SCHEMA: &str = "quorate.drill.v1";
@@ -42,6 +43,9 @@ pub struct Report {
     pub duration_ms: f64,
     /// ID of the cluster; empty if the drill did not reach it.
     pub cluster_id: String,
+    /// Whether the drill reached the cluster over TLS.
+    #[serde(default)]
+    pub secure: bool,
     /// The plan as declared before the run.
     pub plan: Plan,
     /// Why the drill did not start.
@@ -54,6 +58,8 @@ pub struct Report {
     pub audit: Audit,
     /// The audit of the consumer group; absent if the drill had none.
     pub group_audit: Option<GroupAudit>,
+    /// The audit of the Kafka clients; absent if the drill had none.
+    pub kafka_audit: Option<KafkaAudit>,
     /// What the canary client measured.
     #[serde(flatten)]
     pub measured: Measurements,
@@ -137,6 +143,8 @@ pub struct Measurements {
     pub unmoved_pause_ms: Option<f64>,
     /// Longest time from the commit of a record until a consumer's ack of it was durable.
     pub effect_gap_ms: Option<f64>,
+    /// Longest time between two acknowledgements of one partition that a Kafka producer received.
+    pub kafka_gap_ms: Option<f64>,
 }
 
 /// A check that a passing drill must satisfy.
@@ -203,12 +211,14 @@ impl Report {
             week_of: monday_of(started_at, zone),
             duration_ms: 0.0,
             cluster_id: String::new(),
+            secure: false,
             plan: plan.clone(),
             skipped: None,
             aborted: None,
             faults: Vec::new(),
             audit: Audit::default(),
             group_audit: None,
+            kafka_audit: None,
             measured: Measurements::default(),
             checks: Vec::new(),
             failovers: Vec::new(),

@@ -42,7 +42,8 @@ use super::report::{Check, Report, Skip, SkipCause};
 use crate::audit::end_offsets;
 use crate::cluster::layout::{FileLayout, NODES};
 use crate::cluster::volume::Volume;
-use crate::cluster::{network, Cluster, ClusterAccess};
+use crate::cluster::{network, Cluster, ClusterAccess, LaunchOptions};
+use crate::kafka::{self, KafkaLoad};
 use crate::measure::ms;
 use crate::workload::{LoadSpec, OpenLoop, DEFAULT_KEYS};
 use crate::Error;
@@ -62,6 +63,8 @@ pub struct Runner<'a> {
     pub library: &'a Path,
     /// The `quorate` binary, for private clusters and for consumers.
     pub binary: &'a Path,
+    /// Whether a private cluster uses TLS and ACLs.
+    pub secure: bool,
     /// Set from outside to end the drill early. The drill undoes its fault first.
     pub interrupt: &'a AtomicBool,
     /// Receives a line for each step.
@@ -75,6 +78,7 @@ struct Stage<'a> {
     topic: &'a str,
     partitions: u32,
     consumers: Option<&'a Consumers>,
+    kafka: Option<KafkaLoad>,
     lock: Option<&'a ClusterLock>,
 }
 
@@ -207,6 +211,7 @@ impl Runner<'_> {
     }
 
     async fn check_installed(&self, plan: &mut Plan, seed: u64) -> Result<Vec<String>, NotStarted> {
+        check_machine(plan)?;
         let client = self.installed.connect().await.map_err(unhealthy)?;
         let mut topology = guards::wait_until_healthy(&client).await.map_err(unhealthy)?;
         if plan.name == WEEKLY {
@@ -251,10 +256,11 @@ impl Runner<'_> {
     fn start_private(&self, plan: &Plan) -> Result<Cluster, Error> {
         const RESTART_OBSERVERS: &str = "1s";
         (self.progress)("starting a private cluster");
+        let launch = LaunchOptions { secure: self.secure, ..self.binary.into() };
         let mut cluster = if plan.requires(Requirement::Networks) {
-            Cluster::start_on_networks(self.binary, RESTART_OBSERVERS)?
+            Cluster::start_on_networks(launch, RESTART_OBSERVERS)?
         } else {
-            Cluster::start_with(self.binary, RESTART_OBSERVERS)?
+            Cluster::start_with(launch, RESTART_OBSERVERS)?
         };
         if plan.requires(Requirement::Volumes) {
             cluster.move_to_volumes(|files: &FileLayout| {
@@ -275,6 +281,7 @@ impl Runner<'_> {
         report: &mut Report,
     ) -> Result<(), Error> {
         report.cluster_id = client.cluster_id().to_string();
+        report.secure = access.security.is_tls();
         let data_nodes = Topology::fetch(client).await?.data_nodes().count();
         let partitions = report.plan.load.partitions.unwrap_or(u32::try_from(data_nodes).unwrap_or(u32::MAX));
         let topic = canary::prepare(self, client, partitions).await?;
@@ -282,10 +289,18 @@ impl Runner<'_> {
             0 => None,
             count => Some(Consumers::start(self, client, access, &topic, count).await?),
         };
-        let stage = Stage { client, access, topic: &topic, partitions, consumers: consumers.as_ref(), lock };
+        let mut kafka = None;
+        if report.plan.load.kafka {
+            (self.progress)(&format!("starting Kafka producers, and a consumer in group {}", kafka::GROUP));
+            kafka = Some(KafkaLoad::start(client, access, &topic, report.plan.load.rate).await?);
+        }
+        let stage = Stage { client, access, topic: &topic, partitions, consumers: consumers.as_ref(), kafka, lock };
         let result = self.load_and_check(stage, injector, report).await;
         if let Some(consumers) = consumers {
             report.checks.push(consumers.delete().await);
+        }
+        if report.plan.load.kafka {
+            report.checks.push(checks::group_deleted(kafka::GROUP, KafkaLoad::delete_group(client).await));
         }
         result
     }
@@ -297,7 +312,7 @@ impl Runner<'_> {
         mut injector: Injector<'_>,
         report: &mut Report,
     ) -> Result<(), Error> {
-        let Stage { client, access, topic, partitions, consumers, lock } = stage;
+        let Stage { client, access, topic, partitions, consumers, kafka, lock } = stage;
         let (plan, seed) = (report.plan.clone(), report.seed);
         let baseline = guards::wait_until_healthy(client).await?;
         let (from, known_failover) = (end_offsets(client, topic).await?, checks::newest_failover(client).await?);
@@ -320,6 +335,7 @@ impl Runner<'_> {
             partitions,
             load: run,
             consumers,
+            kafka: kafka.as_ref(),
             monitor,
             lock,
         };
@@ -347,6 +363,12 @@ impl Runner<'_> {
         if let Some(consumers) = consumers {
             (self.progress)("auditing the consumer group");
             consumers.audit(&stats, origin, &outcome.episodes, report).await;
+        }
+        if let Some(kafka) = kafka {
+            (self.progress)("auditing the Kafka clients");
+            let outcome = kafka.finish(report.aborted.is_none()).await;
+            (report.kafka_audit, report.measured.kafka_gap_ms) = (Some(outcome.audit), outcome.gap.map(ms));
+            report.findings.extend(outcome.findings.iter().map(|finding| format!("Kafka: {finding}")));
         }
 
         (self.progress)("reading the canary back and comparing replicas");
