@@ -1,6 +1,6 @@
 //! Metadata and DescribeCluster. Both are answered from the node's copy of the routes.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
@@ -22,7 +22,19 @@ use crate::cluster::{leader_epoch, Endpoint, Routes, Topic};
 const NULL_NAME_VERSION: i16 = 12;
 const BROKER_ENDPOINTS: i8 = 1;
 
-pub(crate) fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse {
+pub(crate) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse {
+    let routes = call.cluster().routes();
+    let named = request.topics.iter().flatten().filter_map(|wanted| routes.topic(wanted.name.as_ref()?));
+    let named: BTreeMap<_, _> = named.map(|topic| (topic.id, topic)).collect();
+    // The delay must not reveal a topic that the caller may not see.
+    let visible =
+        named.values().filter(|topic| call.access().allows(Right::Describe, Resource::Topic(&topic.full_name)));
+    let leaders = visible.flat_map(|topic| &topic.partitions).map(|route| NodeId(route.leader_node)).collect();
+    call.cluster().wait_for_failovers(leaders).await;
+    describe_topics(call, &request)
+}
+
+fn describe_topics(call: &Call, request: &MetadataRequest) -> MetadataResponse {
     let routes = call.cluster().routes();
     let describe = |topic: &Topic| {
         let resource = Resource::Topic(&topic.full_name);

@@ -2,12 +2,13 @@
 
 mod routes;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::future::join_all;
 use quorate_host::net::dial;
 use quorate_host::security::Forwarded;
 use quorate_host::tls::NodeTls;
@@ -20,6 +21,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout, timeout_at, Instant};
 use tonic::transport::Channel;
 use tonic::Status;
+use tonic_health::pb::{health_client::HealthClient, HealthCheckRequest};
 
 pub(crate) use routes::{leader_epoch, short_name, Endpoint, Leader, Routes, Topic};
 
@@ -31,8 +33,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// The delay before a broken stream of routes is opened again.
 const WATCH_DELAY: Duration = Duration::from_millis(250);
-/// How long a response waits for the routes to name the leader that replaces this node.
+/// How long a response waits for the routes to name a new leader.
 const NEW_LEADER_WAIT: Duration = Duration::from_millis(250);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Role {
@@ -135,6 +138,31 @@ impl Cluster {
         };
         self.wait_for_routes(since + NEW_LEADER_WAIT, |routes| find(routes).is_some()).await;
         find(&self.routes())
+    }
+
+    /// Waits briefly if one of these leaders has just failed, until the routes have replaced it. A client asks for
+    /// metadata the moment that it loses a leader, which is before the failover. If it were told the old leader, it would
+    /// not ask again for a second.
+    pub async fn wait_for_failovers(&self, leaders: BTreeSet<NodeId>) {
+        let (routes, deadline) = (self.routes(), Instant::now() + NEW_LEADER_WAIT);
+        let others = leaders.into_iter().filter(|id| *id != self.node).filter_map(|id| routes.node(id));
+        let probes = others.map(|node| async move { self.refuses_connections(node).await.then_some(node.id) });
+        let failed: Vec<u64> = join_all(probes).await.into_iter().flatten().collect();
+        let are_replaced = |routes: &Routes| {
+            routes.topics().flat_map(|topic| &topic.partitions).all(|route| !failed.contains(&route.leader_node))
+        };
+        if !failed.is_empty() {
+            self.wait_for_routes(deadline, are_replaced).await;
+        }
+    }
+
+    /// False if the node answers, and also if it is merely silent: that failover takes longer than is worth waiting.
+    async fn refuses_connections(&self, node: &v1::Node) -> bool {
+        let probe = async {
+            let channel = self.channel(Role::DataNode, NodeId(node.id), &node.address).await?;
+            response(HealthClient::new(channel).check(HealthCheckRequest::default()).await)
+        };
+        timeout(PROBE_TIMEOUT, probe).await.is_ok_and(|answer| answer.is_err())
     }
 
     /// Makes an idempotent call to the observer leader, and retries it while the refusal is transient.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::protocol::StrBytes;
@@ -9,6 +10,10 @@ use quorate_proto::ids::{GroupId, NodeId, PartitionNo};
 use quorate_proto::v1::{self, NodeState};
 use quorate_server::broker::PartitionRef;
 use uuid::Uuid;
+
+/// A dead node stays in the list of brokers for this long, as it does in Kafka until its session times out. librdkafka
+/// pauses a partition for a second if its leader changes and disappears in the same response.
+const DEAD_NODE_LISTED: Duration = Duration::from_secs(9);
 
 /// A topic in the listener's namespace.
 #[derive(Debug)]
@@ -51,6 +56,8 @@ pub(crate) struct Leader {
 pub(crate) struct Routes {
     pub version: u64,
     nodes: BTreeMap<NodeId, v1::Node>,
+    /// When each node that this table has seen alive was last reported to have died.
+    died_at: BTreeMap<NodeId, Instant>,
     by_name: BTreeMap<String, Arc<Topic>>,
     by_id: BTreeMap<Uuid, Arc<Topic>>,
 }
@@ -62,7 +69,12 @@ impl Routes {
             *self = Self::default();
         }
         self.version = update.directory_version;
-        self.nodes.extend(update.nodes.into_iter().map(|node| (NodeId(node.id), node)));
+        for node in update.nodes {
+            if node.state() == NodeState::NodeDead && self.endpoint(NodeId(node.id)).is_some() {
+                self.died_at.insert(NodeId(node.id), Instant::now());
+            }
+            self.nodes.insert(NodeId(node.id), node);
+        }
         for id in update.removed_topics.iter().filter_map(|id| Uuid::from_slice(id).ok()) {
             self.by_id.remove(&id).and_then(|topic| self.by_name.remove(topic.name.as_str()));
         }
@@ -95,14 +107,19 @@ impl Routes {
 
     /// `None` if the node is dead or has no Kafka listener.
     pub fn endpoint(&self, id: NodeId) -> Option<Endpoint> {
-        let node = self.node(id).filter(|node| node.state() != NodeState::NodeDead)?;
-        let (host, port) = node.kafka_address.rsplit_once(':')?;
+        self.address(id).filter(|_| self.nodes[&id].state() != NodeState::NodeDead)
+    }
+
+    fn address(&self, id: NodeId) -> Option<Endpoint> {
+        let (host, port) = self.node(id)?.kafka_address.rsplit_once(':')?;
         let host = host.trim_matches(['[', ']']).to_owned().into();
         Some(Endpoint { id: BrokerId(id.get().try_into().ok()?), host, port: port.parse().ok()? })
     }
 
+    /// The brokers that clients are told of: the live nodes, and those that have only just died.
     pub fn endpoints(&self) -> impl Iterator<Item = Endpoint> + '_ {
-        self.nodes.keys().filter_map(|id| self.endpoint(*id))
+        let has_just_died = |id| self.died_at.get(id).is_some_and(|at| at.elapsed() < DEAD_NODE_LISTED);
+        self.nodes.keys().filter_map(move |id| if has_just_died(id) { self.address(*id) } else { self.endpoint(*id) })
     }
 
     /// `None` if Kafka clients cannot reach a leader.

@@ -35,7 +35,7 @@ pub(super) async fn answer(call: Call, to: Envelope, body: Body) -> Result<Respo
         Body::ListOffsets(request) => Response::new(to, &list_offsets::list_offsets(call, request).await),
         Body::OffsetForLeaderEpoch(request) => Response::new(to, &list_offsets::epoch_ends(call, request).await),
         Body::InitProducerId(request) => Response::new(to, &produce::init_producer_id(&request)),
-        Body::Metadata(request) => Response::new(to, &metadata::metadata(call, request)),
+        Body::Metadata(request) => Response::new(to, &metadata::metadata(call, request).await),
         Body::DescribeCluster(request) => Response::new(to, &metadata::describe_cluster(call, &request)),
         Body::FindCoordinator(request) => Response::new(to, &groups::find_coordinator(call, request).await),
         Body::JoinGroup(request) => Response::new(to, &groups::join_group(call, request).await),
