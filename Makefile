@@ -11,8 +11,12 @@ MODE ?=
 # The number of seeds for `make sim`, and the duration of `make sim-long`.
 SEEDS ?= 10000
 HOURS ?= 1
+# `make fuzz` runs this target, by default all in turn, for MINUTES each. With INPUT=file, it replays that one input.
+TARGET ?=
+MINUTES ?= 10
+INPUT ?=
 
-.PHONY: run test test-long chaos check fix bench failovers sim sim-mutants sim-long sim-quiet docs book help
+.PHONY: run test test-long chaos check fix bench failovers sim sim-mutants sim-long sim-quiet fuzz docs book help
 
 help:            ## list the targets
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -25,7 +29,7 @@ test:            ## the checks and tests that every change must pass
 	@.ci/parts format lint docs build tests leftovers
 
 test-long:       ## all other tests: thousands of seeds, mutants, faults that need root; ONLY=name filters
-	@.ci/parts build long leftovers
+	@.ci/parts deny build long leftovers
 
 chaos:           ## run the weekly chaos job on a private cluster, and print the report's path
 	@$(CARGO) build --bin quorate
@@ -57,6 +61,9 @@ sim-long:        ## simulate fresh seeds for HOURS=1
 
 sim-quiet:       ## simulate HOURS=4 without faults; no failover may happen
 	@$(CARGO) run --quiet --release -p quorate-sim -- --quiet $(HOURS)
+
+fuzz:            ## fuzz the parsers of untrusted bytes, ten minutes each: make fuzz TARGET=batch MINUTES=1
+	@CARGO="$(CARGO)" TARGET="$(TARGET)" MINUTES="$(MINUTES)" INPUT="$(INPUT)" .ci/fuzz
 
 book:            ## render the book into target/book
 	@.ci/book
