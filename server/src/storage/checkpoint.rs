@@ -11,6 +11,7 @@ use quorate_consensus::partition::Digest;
 use quorate_proto::ids::{LogIndex, Offset, Term};
 
 use super::error::StorageError;
+use super::file::FIRST_ENTRY;
 
 /// The checkpoint's key in the WAL.
 pub const CHECKPOINT_KEY: &str = "checkpoint";
@@ -125,7 +126,8 @@ impl Checkpoint {
         let checkpoint = Self::decode(bytes)
             .map_err(|error| StorageError::corrupt(location, 0, format!("a checkpoint is unreadable: {error}")))?;
         match checkpoint.schema {
-            SCHEMA => Ok(checkpoint),
+            SCHEMA if checkpoint.has_possible_files() => Ok(checkpoint),
+            SCHEMA => Err(StorageError::corrupt(location, 0, "a checkpoint has impossible offsets or file lengths")),
             newer if newer > SCHEMA => {
                 let what =
                     format!("a checkpoint has schema {newer}; this software reads up to {SCHEMA}: use a newer version");
@@ -133,6 +135,13 @@ impl Checkpoint {
             }
             other => Err(StorageError::corrupt(location, 0, format!("a checkpoint has schema {other}"))),
         }
+    }
+
+    /// Whether the segments are in offset order, and every file is long enough for its header.
+    fn has_possible_files(&self) -> bool {
+        let offsets = self.segments.iter().map(|segment| segment.id).chain([self.next_offset]);
+        let mut lengths = self.segments.iter().map(|file| file.length).chain(self.runs.iter().map(|file| file.length));
+        offsets.is_sorted() && lengths.all(|length| length >= FIRST_ENTRY)
     }
 
     /// Applied index.

@@ -96,6 +96,11 @@ fn verify_segment(opened: &File, path: &Path, length: u64, on_read: &mut dyn FnM
 }
 
 fn verify_run(opened: &File, path: &Path, length: u64, on_read: &mut dyn FnMut(u64)) -> Result<(), StorageError> {
+    let found = opened.metadata().map_err(StorageError::unreadable(path, 0))?.len();
+    if found < length {
+        let what = format!("{length} bytes were flushed, but the file has {found}");
+        return Err(StorageError::corrupt(path, found, what));
+    }
     // Key run files are closed at 8 MiB, so one fits in memory.
     let mut bytes = vec![0; usize::try_from(length).unwrap_or(usize::MAX).saturating_sub(file::HEADER_LEN)];
     opened.read_exact_at(&mut bytes, file::HEADER_LEN as u64).map_err(StorageError::unreadable(path, 0))?;

@@ -145,7 +145,10 @@ impl Index {
         let intact = crc32c::crc32c_append(crc32c::crc32c(fields), points).to_le_bytes() == *crc;
         let fits = fields[..8] == length.to_le_bytes() && points.len() % POINT_LEN == 0;
         let counted = fields[8..] == u32::try_from(points.len() / POINT_LEN).ok()?.to_le_bytes();
-        (intact && fits && counted).then(|| Self(points.chunks_exact(POINT_LEN).map(Point::decode).collect()))
+        let index = Self(points.chunks_exact(POINT_LEN).map(Point::decode).collect());
+        // Readers size their buffers by the distances between positions.
+        let ordered = index.0.iter().map(|point| point.position).chain([length]).is_sorted();
+        (intact && fits && counted && ordered).then_some(index)
     }
 }
 

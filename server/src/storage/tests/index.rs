@@ -93,3 +93,17 @@ fn a_missing_damaged_or_mismatched_index_is_rebuilt() {
         assert_eq!(found.next, Some(Offset(offset / 2 * 2 + 2)));
     }
 }
+
+#[test]
+fn an_index_that_points_beyond_its_segment_is_rebuilt() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut files = PartitionFiles::create(dir.path(), GROUP, 600).unwrap();
+    files.append(&ten()).unwrap();
+    let checkpoint = files.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
+    let first = newest(dir.path(), "segment").with_file_name(format!("{:020}.segment", 0));
+    let mut index = crate::storage::segment::index::Index::default();
+    index.add(Offset(0), LogTime(77), 32);
+    index.add(Offset(2), LogTime(77), 1 << 60);
+    index.store(&first, checkpoint.segments[0].length);
+    assert_eq!(files.read(Offset(0), 1).unwrap().next, Some(Offset(2)));
+}

@@ -225,6 +225,26 @@ fn a_newer_checkpoint_schema_is_refused_by_number() {
 }
 
 #[test]
+fn a_checkpoint_with_impossible_offsets_or_lengths_is_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut files = create(dir.path());
+    files.append(&ten()).unwrap();
+    let intact = files.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
+    let changes: [fn(&mut Checkpoint); 4] = [
+        |checkpoint| checkpoint.segments.swap(0, 1),
+        |checkpoint| checkpoint.next_offset = 1,
+        |checkpoint| checkpoint.segments[0].length = 16,
+        |checkpoint| checkpoint.runs[0].length = 16,
+    ];
+    for change in changes {
+        let mut checkpoint = intact.clone();
+        change(&mut checkpoint);
+        let read = Checkpoint::from_bytes(checkpoint.to_bytes(), dir.path());
+        assert!(matches!(read, Err(StorageError::Corrupt { .. })), "{read:?}");
+    }
+}
+
+#[test]
 fn a_group_without_a_checkpoint_starts_empty_despite_leftover_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = create(dir.path());

@@ -140,6 +140,15 @@ fn a_wrong_index_with_a_valid_checksum_is_reported() {
 }
 
 #[test]
+fn a_key_file_is_not_read_beyond_its_actual_length() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut flushed = stored(dir.path(), 600).flush().unwrap();
+    flushed.runs[0].length = u64::MAX;
+    let faults = flushed.key_faults(&ALL, &mut |_| ControlFlow::Continue(()));
+    assert!(faults.len() == 1 && faults[0].what.contains("but the file has"), "{faults:?}");
+}
+
+#[test]
 fn the_digest_chain_survives_retention_and_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = stored(dir.path(), 600);
