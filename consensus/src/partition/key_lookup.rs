@@ -51,7 +51,7 @@ impl Partition {
     #[must_use]
     pub fn key_age(&self, now: LogTime) -> Option<Duration> {
         let since = Some(self.keys_evicted_through()).filter(|since| *since > LogTime::ZERO)?;
-        Some(Duration::from_micros((self.log_time.max(now).0 - since.0).max(0).unsigned_abs()))
+        Some(Duration::from_micros(self.log_time.max(now).0.saturating_sub(since.0).max(0).unsigned_abs()))
     }
 
     fn expiry_time(&self, now: LogTime) -> LogTime {

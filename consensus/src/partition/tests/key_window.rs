@@ -285,3 +285,11 @@ fn keys_evicted_for_capacity_after_a_jump_keep_their_age() {
         [(0, Err(Reason::KeyTooOld))]
     );
 }
+
+#[test]
+fn the_key_age_is_zero_if_a_restored_log_time_precedes_the_last_eviction() {
+    let mut state = partition().state();
+    (state.log_time_us, state.evicted_through_us) = (i64::MIN, T0);
+    let restored = Partition::restore("default/orders/0", &prost::Message::encode_to_vec(&state), []).unwrap();
+    assert_eq!(restored.key_age(LogTime(i64::MIN)), Some(std::time::Duration::ZERO));
+}
