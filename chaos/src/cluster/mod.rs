@@ -3,6 +3,7 @@
 //! - [`Cluster`]: starts `quorate dev`, kills its processes and starts them again.
 //! - [`ClusterAccess`]: connects to any cluster.
 //! - [`ClusterView`]: asks the observers of any cluster about its nodes and partitions.
+//! - [`health`]: what keeps a cluster from being healthy.
 //! - [`layout`]: the ports and files of a `quorate dev` cluster.
 //! - [`process`]: signals and `/proc`. [`parent_pipe`]: makes processes exit when their parent does.
 //! - [`fault`]: every fault. It uses [`network`] for namespaces and [`volume`] for file systems.
@@ -10,6 +11,7 @@
 mod access;
 pub mod fault;
 mod handle;
+pub mod health;
 mod ioctl;
 pub mod layout;
 pub mod network;

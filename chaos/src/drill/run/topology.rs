@@ -7,14 +7,11 @@ use quorate_proto::v1::{NodeDescription, PartitionDescription, ReplicaDescriptio
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
+use crate::cluster::health;
 use crate::cluster::layout::NODES;
 use crate::drill::plan::{Fault, FaultKind, Target};
 use crate::Error;
 
-const REPLICAS: usize = 3;
-/// A follower further behind than this many entries is unhealthy. Reports are up to a heartbeat old, so the followers
-/// of a busy partition always appear slightly behind.
-const MAX_LAG: u64 = 5_000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The nodes and partitions as the observers describe them.
@@ -75,21 +72,7 @@ impl Topology {
 
     /// Everything that keeps the cluster from being fully healthy and fully redundant.
     pub(super) fn problems(&self) -> Vec<String> {
-        let mut problems = Vec::new();
-        for node in &self.nodes {
-            let state = Some(node.state.as_str()).filter(|state| !["", "leader", "follower"].contains(state));
-            let health = Some(node.health.as_str()).filter(|health| *health != "up");
-            let disk = Some(node.disk.as_str()).filter(|disk| !disk.is_empty());
-            problems.extend(health.or(state).or(disk).map(|problem| format!("{}: {problem}", node.name)));
-        }
-        if !self.nodes.iter().any(|node| is_observer(node) && node.state == "leader") {
-            problems.push("the observers have no leader".to_owned());
-        }
-        for partition in &self.partitions {
-            let problem = partition_problem(partition);
-            problems.extend(problem.map(|problem| format!("{}/{}: {problem}", partition.topic, partition.partition)));
-        }
-        problems
+        health::problems(&self.nodes, &self.partitions)
     }
 
     /// Selects the nodes that `faults[number]` affects. Without a `canary` topic, every data node counts as a leader.
@@ -146,26 +129,6 @@ impl Topology {
         };
         self.partitions.iter().any(loses).then_some("a partition's replicas")
     }
-}
-
-fn partition_problem(partition: &PartitionDescription) -> Option<String> {
-    let leaders = partition.replicas.iter().filter(|replica| replica.state == "leader").count();
-    if !partition.authoritative || partition.leader_node == 0 || leaders != 1 {
-        return Some("no leader".to_owned());
-    }
-    if partition.replicas.len() != REPLICAS {
-        return Some(format!("{} replicas", partition.replicas.len()));
-    }
-    if !partition.shed_priorities.is_empty() {
-        return Some(format!("the leader refuses {}", partition.shed_priorities));
-    }
-    partition.replicas.iter().find_map(|replica| match replica.state.as_str() {
-        "leader" | "follower" if replica.lag <= MAX_LAG => None,
-        "leader" | "follower" => {
-            Some(format!("the replica on {} is {} entries behind", replica.node_name, replica.lag))
-        }
-        state => Some(format!("the replica on {} is {state}", replica.node_name)),
-    })
 }
 
 /// Joins the first few items of a list, and counts the rest.
