@@ -78,16 +78,18 @@ fn load(args: &ConfigArgs) -> Result<(Vec<Setting>, Result<LoadedTls, String>), 
     }
 }
 
+pub fn to_json(settings: &[Setting]) -> Value {
+    let one =
+        |s: &Setting| json!({"key": s.key, "value": s.value, "default": s.default, "source": s.source.to_string()});
+    json!({"schema": "quorate.config.v1", "settings": settings.iter().map(one).collect::<Value>()})
+}
+
 /// The table truncates values to this many characters.
 const VALUE_MAX: usize = 20;
 
 fn show(settings: &[Setting], output: &Output) {
     if output.json {
-        let all: Vec<Value> = settings
-            .iter()
-            .map(|s| json!({"key": s.key, "value": s.value, "default": s.default, "source": s.source.to_string()}))
-            .collect();
-        output.json(&json!({"schema": "quorate.config.v1", "settings": all}));
+        output.json(&to_json(settings));
         return;
     }
     // One long value would squeeze all other columns. The JSON output is not truncated.

@@ -3,18 +3,20 @@
 //! - Processes: `server`, `observer`, `config`. `quorate dev` is in [`crate::dev`].
 //! - Records: `produce`, `consume`, `outcome` (which also has `resolve`), `trace`.
 //! - Consumer groups: `group`, `dlq`.
-//! - Administration: `topic`, `partition`, `node`, `leader`, `replica`, `task`, `cluster`, `audit`.
+//! - Administration: `topic`, `partition`, `node`, `leader`, `replica`, `task`, `cluster`, `client`, `audit`.
 //! - Access: `access` (`whoami`, `user`, `acl`, `role`), `profile`.
-//! - Diagnosis and testing: `why`, `slo`, `verify`, `chaos`, `bench`.
+//! - Diagnosis and testing: `why`, `slo`, `verify`, `debug`, `chaos`, `bench`.
 
 mod access;
 mod audit;
 mod bench;
 mod cert;
 mod chaos;
+mod client;
 mod cluster;
 mod config;
 mod consume;
+mod debug;
 mod dlq;
 mod group;
 mod leader;
@@ -36,6 +38,7 @@ mod verify;
 mod why;
 
 use std::future::Future;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -84,6 +87,9 @@ enum Command {
     /// List data nodes and observers, and drain data nodes
     #[command(subcommand)]
     Node(node::NodeCommand),
+    /// List the connected clients
+    #[command(subcommand)]
+    Client(client::ClientCommand),
     /// Move and pin partition leaders
     #[command(subcommand)]
     Leader(leader::LeaderCommand),
@@ -141,6 +147,9 @@ enum Command {
     Why(why::WhyArgs),
     /// Show failover durations by cause and by phase
     Slo(slo::SloArgs),
+    /// Collect diagnostics for a bug report
+    #[command(subcommand)]
+    Debug(debug::DebugCommand),
     /// Run chaos drills, and keep signed reports of them
     Chaos(chaos::args::ChaosArgs),
     /// Benchmark a cluster, and audit every record
@@ -153,6 +162,12 @@ enum Command {
     Completion {
         /// The shell to generate the script for
         shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command; `make dist` uses this
+    #[command(hide = true)]
+    ManPages {
+        /// An existing folder
+        out: PathBuf,
     },
 }
 
@@ -192,6 +207,7 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
         Command::Topic(command) => block_on(topic::run(command, global, output)),
         Command::Partition(command) => block_on(partition::run(command, global, output)),
         Command::Node(command) => block_on(node::run(command, global, output)),
+        Command::Client(command) => block_on(client::run(command, global, output)),
         Command::Leader(command) => block_on(leader::run(command, global, output)),
         Command::Replica(command) => block_on(replica::run(command, global, output)),
         Command::Task(command) => block_on(task::run(command, global, output)),
@@ -216,6 +232,7 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
         },
         Command::Why(args) => block_on(why::run(args, global, output)),
         Command::Slo(args) => block_on(slo::run(args, global, output)),
+        Command::Debug(command) => block_on(debug::run(command, global, output)),
         Command::Chaos(args) => chaos::run(args, global, output),
         Command::Bench(args) => block_on(bench::run(args, global, output)),
         Command::Config(command) => config::run(&command, output),
@@ -225,6 +242,10 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
             output.line(String::from_utf8_lossy(&script).trim_end());
             Ok(ExitCode::SUCCESS)
         }
+        Command::ManPages { out } => match clap_mangen::generate_to(Cli::command(), &out) {
+            Ok(()) => Ok(ExitCode::SUCCESS),
+            Err(error) => Err(CliError::error(format!("cannot write to {}: {error}", out.display()))),
+        },
     }
 }
 

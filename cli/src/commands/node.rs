@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use quorate_client::Admin;
-use quorate_proto::v1::{ClientsOfVersion, NodeDescription};
+use quorate_proto::v1::NodeDescription;
 use serde_json::{json, Value};
 
 use crate::support::connect::{client, with_timeout};
@@ -62,7 +62,7 @@ pub async fn run(command: NodeCommand, global: &GlobalArgs, output: &Output) -> 
             "directory_version": list.directory_version,
             "authoritative": list.authoritative,
             "as_of_us": list.as_of_us,
-            "clients": list.clients.iter().map(clients_json).collect::<Vec<_>>(),
+            "clients": list.clients.iter().map(super::client::to_json).collect::<Vec<_>>(),
         }));
         return Ok(Exit::Ok.into());
     }
@@ -147,16 +147,7 @@ async fn drain(
     Ok(Exit::Ok.into())
 }
 
-fn clients_json(of: &ClientsOfVersion) -> Value {
-    json!({
-        "version": of.version,
-        "protocol_version": of.protocol_version,
-        "count": of.count,
-        "client_ids": of.client_ids,
-    })
-}
-
-fn to_json(n: &NodeDescription) -> Value {
+pub fn to_json(n: &NodeDescription) -> Value {
     json!({
         "name": n.name,
         "id": n.id,

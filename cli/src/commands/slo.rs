@@ -102,7 +102,7 @@ fn phase_ms(micros: u64) -> f64 {
     ms(Duration::from_micros(micros))
 }
 
-fn to_json(f: &Failover) -> Value {
+pub fn to_json(f: &Failover) -> Value {
     let phases: Vec<Value> =
         f.phases.iter().map(|p| json!({ "name": p.name, "ms": phase_ms(p.duration_us) })).collect();
     json!({

@@ -135,7 +135,7 @@ pub fn show(t: &TaskDescription, output: &Output) {
     }
 }
 
-fn to_json(t: &TaskDescription) -> Value {
+pub fn to_json(t: &TaskDescription) -> Value {
     json!({
         "task": t.id,
         "kind": t.kind,

@@ -56,7 +56,7 @@ pub async fn run(args: WhyArgs, global: &GlobalArgs, output: &Output) -> Result<
     Ok(if all_is_served(&answer) { Exit::Ok } else { Exit::Unhealthy }.into())
 }
 
-fn all_is_served(answer: &ExplainResponse) -> bool {
+pub fn all_is_served(answer: &ExplainResponse) -> bool {
     answer.serving == answer.partitions && !answer.directory_lost && !is_uninformed(answer)
 }
 
@@ -73,7 +73,7 @@ fn remark_json(remark: &Remark) -> Value {
     json!({ "text": remark.text, "runbook": optional(&remark.runbook) })
 }
 
-fn to_json(answer: &ExplainResponse) -> Value {
+pub fn to_json(answer: &ExplainResponse) -> Value {
     let one = |e: &Explanation| {
         let remarks: Vec<Value> = e.remarks.iter().map(remark_json).collect();
         json!({

@@ -88,6 +88,11 @@ impl CliError {
         self.reason == reason.as_str_name()
     }
 
+    /// Whether the same command may succeed later.
+    pub fn is_retryable(&self) -> bool {
+        self.retryable
+    }
+
     pub fn message(&self) -> &str {
         &self.message
     }

@@ -15,6 +15,7 @@ mod disk_faults;
 mod end_to_end;
 mod examples;
 mod groups;
+mod health;
 mod idempotency;
 mod kafka;
 mod metrics;

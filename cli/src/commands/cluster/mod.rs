@@ -1,5 +1,6 @@
-//! `quorate cluster`: creates a cluster's files, finalizes an upgrade, and accepts a clock jump.
+//! `quorate cluster`: creates a cluster's files, checks its health, finalizes an upgrade, and accepts a clock jump.
 
+pub mod health;
 mod init;
 
 use std::process::ExitCode;
@@ -17,6 +18,8 @@ use crate::support::time::format_timestamp;
 pub enum ClusterCommand {
     /// Write the certificates and configuration files of a new secure cluster
     Init(init::InitArgs),
+    /// Check that all processes are up, and all partitions are served and fully replicated
+    Health(health::HealthArgs),
     /// Finish an upgrade by raising the feature level; this cannot be undone
     #[command(after_help = "\
 Until then, the cluster writes nothing that the older version cannot read, so you can downgrade
@@ -37,6 +40,7 @@ Without --plan, this only shows the time and a plan token. Follow docs/runbooks/
 pub async fn run(command: ClusterCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     match command {
         ClusterCommand::Init(args) => init::run(&args, global, output),
+        ClusterCommand::Health(args) => health::run(&args, global, output).await,
         ClusterCommand::Finalize => finalize(global, output).await,
         ClusterCommand::AcceptTime { plan } => accept_time(plan.as_deref(), global, output).await,
     }

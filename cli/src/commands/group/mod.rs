@@ -17,7 +17,7 @@ use crate::support::output::Output;
 
 use args::GroupCommand;
 use reset::Change;
-pub use status::failure_json;
+pub use status::{failure_json, lag_json};
 
 pub async fn run(command: GroupCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let admin = admin(global).await?;

@@ -243,7 +243,7 @@ fn summary(topic: &TopicDescription) -> Value {
     value
 }
 
-fn to_json(schema: &str, topic: &TopicDescription) -> Value {
+pub fn to_json(schema: &str, topic: &TopicDescription) -> Value {
     let mut value = summary(topic);
     value["schema"] = schema.into();
     value["directory_version"] = topic.directory_version.into();
