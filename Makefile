@@ -12,7 +12,7 @@ MODE ?=
 SEEDS ?= 10000
 HOURS ?= 1
 
-.PHONY: run test test-long chaos check fix bench failovers sim sim-mutants sim-long sim-quiet docs book help
+.PHONY: run test test-long chaos dist check fix bench failovers sim sim-mutants sim-long sim-quiet docs book help
 
 help:            ## list the targets
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  make \1\t/'
@@ -30,6 +30,9 @@ test-long:       ## all other tests: thousands of seeds, mutants, faults that ne
 chaos:           ## run the weekly chaos job on a private cluster, and print the report's path
 	@$(CARGO) build --bin quorate
 	@$${CARGO_TARGET_DIR:-target}/debug/quorate chaos weekly --now --private
+
+dist:            ## build a tarball and a .deb into target/packages; BINARY=path packages an existing binary
+	@CARGO=$(CARGO) deploy/package/build
 
 check:           ## format, lints, documentation; changes nothing
 	@.ci/parts format lint docs
