@@ -1,0 +1,104 @@
+{{/* Most of these take a dict: `root` is the top-level context, `role` is "observer" or "node", and `id` counts from 1. */}}
+
+{{- define "quorate.name" -}}
+{{ .root.Release.Name }}-{{ .role }}
+{{- end }}
+
+{{- define "quorate.selector" -}}
+app.kubernetes.io/name: quorate
+app.kubernetes.io/instance: {{ .root.Release.Name }}
+app.kubernetes.io/component: {{ .role }}
+{{- end }}
+
+{{- define "quorate.metadata" -}}
+name: {{ include "quorate.name" . }}
+namespace: {{ .root.Release.Namespace }}
+labels:
+  {{- include "quorate.selector" . | nindent 2 }}
+  app.kubernetes.io/version: {{ .root.Chart.AppVersion | quote }}
+  app.kubernetes.io/managed-by: {{ .root.Release.Service }}
+{{- end }}
+
+{{/* The IDs of a role's processes, separated by spaces. */}}
+{{- define "quorate.ids" -}}
+{{ seq (ternary 3 (int .root.Values.node.replicas) (eq .role "observer")) }}
+{{- end }}
+
+{{/* The DNS name of a pod, which its certificate must cover. */}}
+{{- define "quorate.host" -}}
+{{ include "quorate.name" . }}-{{ .id }}.{{ include "quorate.name" . }}.{{ .root.Release.Namespace }}.svc
+{{- end }}
+
+{{/* Takes the value `storage`. */}}
+{{- define "quorate.claim" -}}
+accessModes: [ReadWriteOnce]
+{{- with .className }}
+storageClassName: {{ . }}
+{{- end }}
+resources:
+  requests:
+    storage: {{ .size }}
+{{- end }}
+
+{{- define "quorate.podSecurity" -}}
+runAsNonRoot: true
+runAsUser: 10001
+runAsGroup: 10001
+fsGroup: 10001
+fsGroupChangePolicy: OnRootMismatch
+seccompProfile: { type: RuntimeDefault }
+{{- end }}
+
+{{- define "quorate.containerSecurity" -}}
+allowPrivilegeEscalation: false
+readOnlyRootFilesystem: true
+capabilities: { drop: [ALL] }
+{{- end }}
+
+{{/* The configuration file of one process. */}}
+{{- define "quorate.config" -}}
+{{- $values := .root.Values -}}
+{{- $host := include "quorate.host" . -}}
+cluster_id = "{{ required "set clusterId to the ID that `quorate cluster init` printed" $values.clusterId }}"
+node_id = {{ .id }}
+name = "{{ include "quorate.name" . }}-{{ .id }}"
+data_dir = "/var/lib/quorate/data"
+log_format = "{{ $values.logFormat }}"
+{{- if eq .role "observer" }}
+listen = "0.0.0.0:7101"
+peer_listen = "0.0.0.0:7201"
+metrics_listen = "0.0.0.0:9101"
+initial_admin = "admin"
+{{- else }}
+listen = "0.0.0.0:7301"
+advertise = "{{ $host }}:7301"
+peer_listen = "0.0.0.0:7401"
+peer_advertise = "{{ $host }}:7401"
+metrics_listen = "0.0.0.0:9301"
+{{- if $values.kafka }}
+kafka_listen = "0.0.0.0:9092"
+kafka_advertise = "{{ $host }}:9092"
+{{- end }}
+{{- if $values.node.walStorage.size }}
+wal_dir = "/var/lib/quorate-log/wal"
+{{- end }}
+{{- end }}
+observers = [
+{{- range $id := list 1 2 3 }}
+{{- $observer := dict "root" $.root "role" "observer" "id" $id }}
+{{- $host := include "quorate.host" $observer }}
+{{- if eq $.role "observer" }}
+  { id = {{ $id }}, name = "{{ include "quorate.name" $observer }}-{{ $id }}", address = "{{ $host }}:7101", peer_address = "{{ $host }}:7201" },
+{{- else }}
+  { id = {{ $id }}, address = "{{ $host }}:7101" },
+{{- end }}
+{{- end }}
+]
+{{- with (get $values .role).settings }}
+{{ trim . }}
+{{- end }}
+[tls]
+cert_file = "/etc/quorate-tls/{{ .role }}-{{ .id }}/cert.pem"
+key_file = "/etc/quorate-tls/{{ .role }}-{{ .id }}/key.pem"
+ca_file = "/etc/quorate-tls/{{ .role }}-{{ .id }}/ca.pem"
+{{- end }}
