@@ -1,0 +1,100 @@
+//! Renders the compose file and the Helm chart, and checks the configuration that their processes would get. No
+//! container is started.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::{deploy, has_programs, output, read, text};
+use crate::common::{binary, quorate_offline};
+
+const CHART: &str = "helm/quorate";
+
+/// Fails on a warning too, such as a certificate that does not cover the advertised host.
+fn lint(role: &str, config: &Path) {
+    let linted = quorate_offline(&["config", "lint", role, "--config", text(config)]).ok();
+    assert_eq!(linted.stderr, "", "{}", config.display());
+}
+
+#[test]
+fn the_chart_has_the_version_of_the_binary() {
+    let version = format!("\nappVersion: {}\n", env!("CARGO_PKG_VERSION"));
+    assert!(read(&deploy(CHART).join("Chart.yaml")).contains(&version));
+}
+
+/// The files in the ConfigMaps of rendered manifests.
+fn config_files(manifests: &str) -> BTreeMap<&str, String> {
+    let (mut files, mut lines) = (BTreeMap::new(), manifests.lines());
+    while let Some(line) = lines.next() {
+        if let Some(name) = line.trim().strip_suffix(": |").filter(|name| name.ends_with(".toml")) {
+            let content = lines.clone().take_while(|line| line.is_empty() || line.starts_with("    "));
+            files.insert(name, content.collect::<Vec<_>>().join("\n"));
+        }
+    }
+    files
+}
+
+#[test]
+#[ignore = "long: needs helm"]
+fn the_helm_chart_renders_valid_configurations() {
+    if !has_programs(&["helm"], "install Helm, such as kubernetes-helm from conda-forge") {
+        return;
+    }
+    let helm = |args: &[&str], values: &str| {
+        output(Command::new("helm").args(args).arg(deploy(CHART)).args(["--namespace", "money", "--set", values]))
+    };
+    let folder = tempfile::tempdir().expect("a folder");
+    let out = folder.path().join("prod");
+    let hosts = |role: &str, count| {
+        (1..=count).map(|id| format!("log-{role}-{id}.log-{role}.money.svc")).collect::<Vec<_>>().join(",")
+    };
+    let init = ["cluster", "init", "--observers", &hosts("observer", 3), "--nodes", &hosts("node", 4)];
+    let written = quorate_offline(&[&init[..], &["--out", text(&out), "--output", "json"]].concat()).ok().json();
+    let minimal = format!("clusterId={},node.replicas=4", written["cluster_id"].as_str().expect("an ID"));
+    let full = format!("{minimal},chaos.enabled=true,kafka=false,node.walStorage.size=8Gi");
+    let full = format!("{full},node.settings=tail_cache_bytes = 134217728,observer.settings=log_filter = 'warn'");
+    assert!(helm(&["template", "log"], "kafka=true").stderr.contains("clusterId"));
+
+    for (values, count) in [(minimal, 7), (full, 8)] {
+        helm(&["lint", "--strict"], &values).ok();
+        let manifests = helm(&["template", "log"], &values).ok().text();
+        let files = config_files(&manifests);
+        assert_eq!(files.len(), count, "{:?}", files.keys());
+        for (name, content) in files {
+            let path = folder.path().join(name);
+            std::fs::write(&path, content.replace("/etc/quorate-tls", text(&out))).expect("writable");
+            match name {
+                "chaos.toml" => drop(quorate_chaos::drill::config::Config::read(&path).expect("valid")),
+                _ => lint(if name.contains("observer") { "observer" } else { "server" }, &path),
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "long: needs docker-compose"]
+fn the_compose_file_writes_valid_configurations() {
+    if !has_programs(&["docker-compose"], "install it, such as from conda-forge") {
+        return;
+    }
+    let mut compose = Command::new("docker-compose");
+    compose.arg("--file").arg(deploy("docker/compose.yaml")).args(["config", "--format", "json"]);
+    let project: Value = serde_json::from_slice(&output(&mut compose).ok().stdout).expect("JSON");
+    let folder = tempfile::tempdir().expect("a folder");
+    let argument = |service: &str, position: usize| {
+        let argument = project["services"][service]["command"][position].as_str().expect(service);
+        argument.replace("/etc/quorate", text(folder.path()))
+    };
+    // The second run must keep the files of the first.
+    for _ in 0..2 {
+        let script = argument("init", 0).replace("quorate cluster", &format!("{} cluster", text(binary())));
+        output(Command::new("sh").args(["-c", &script])).ok();
+    }
+    for service in ["observer-1", "observer-2", "observer-3", "node-1", "node-2", "node-3"] {
+        let config = argument(service, 2);
+        assert!(read(config.as_ref()).contains(&format!("\"{service}:")), "{service} does not advertise its name");
+        lint(&argument(service, 0), config.as_ref());
+    }
+}

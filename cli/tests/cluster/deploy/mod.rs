@@ -1,0 +1,41 @@
+//! The files in `deploy/`: `monitoring` has the alerts and the dashboard, `package` the tarball and the Debian package,
+//! and `containers` the compose file and the Helm chart.
+
+mod containers;
+mod monitoring;
+mod package;
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::common::{skipped, CommandOutput};
+
+fn workspace() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace")
+}
+
+fn deploy(path: &str) -> PathBuf {
+    workspace().join("deploy").join(path)
+}
+
+fn read(path: &Path) -> String {
+    std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("UTF-8")
+}
+
+fn output(command: &mut Command) -> CommandOutput {
+    command.stdin(Stdio::null()).output().unwrap_or_else(|e| panic!("{command:?}: {e}")).into()
+}
+
+/// Whether all these programs are on the `PATH`. Reports the test as skipped otherwise.
+fn has_programs(programs: &[&str], advice: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let missing = programs.iter().find(|name| !std::env::split_paths(&path).any(|folder| folder.join(name).exists()));
+    if let Some(name) = missing {
+        skipped(&format!("no {name} on the PATH; {advice}"));
+    }
+    missing.is_none()
+}
