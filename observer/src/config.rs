@@ -59,6 +59,10 @@ pub struct ObserverConfig {
     pub peer_listen: SocketAddr,
     /// The listen address for Prometheus. If unset, no metrics are served.
     pub metrics_listen: Option<SocketAddr>,
+    /// The listen address of the web console. If unset, this observer serves none.
+    pub console_listen: Option<SocketAddr>,
+    /// The report library of the chaos job, which the console shows.
+    pub console_drill_reports: Option<PathBuf>,
     /// All observers, including this one. The number must be odd: usually three or five.
     pub observers: Vec<Member>,
     /// Allows listen addresses outside loopback, although their traffic is not encrypted.
@@ -108,6 +112,8 @@ impl Default for ObserverConfig {
             listen: SocketAddr::from(([127, 0, 0, 1], 7101)),
             peer_listen: SocketAddr::from(([127, 0, 0, 1], 7201)),
             metrics_listen: None,
+            console_listen: None,
+            console_drill_reports: None,
             observers: Vec::new(),
             allow_plaintext: false,
             tls: TlsSettings::default(),
@@ -163,6 +169,7 @@ impl ObserverConfig {
             }
         }
         let listeners = [("listen", self.listen), ("peer_listen", self.peer_listen)];
+        let listeners = listeners.into_iter().chain(self.console_listen.map(|address| ("console_listen", address)));
         errors.extend(self.tls.validate(listeners, self.allow_plaintext));
         if let Some(Err(bad)) = self.initial_admin.as_deref().map(str::parse::<Principal>) {
             errors.push(format!("initial_admin: {bad}"));

@@ -17,6 +17,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("quorate-kafka", &["quorate-server", "quorate-host", "quorate-proto"]),
     ("quorate-client", &["quorate-tls", "quorate-proto"]),
     ("quorate-chaos", &["quorate-client", "quorate-tls", "quorate-proto"]),
+    ("quorate-console", &["quorate-chaos", "quorate-client", "quorate-host", "quorate-proto"]),
     ("quorate-sim", &["quorate-consensus", "quorate-client", "quorate-proto"]),
     (
         "quorate",
@@ -25,6 +26,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "quorate-observer",
             "quorate-kafka",
             "quorate-chaos",
+            "quorate-console",
             "quorate-client",
             "quorate-host",
             "quorate-consensus",

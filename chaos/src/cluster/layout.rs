@@ -54,6 +54,8 @@ pub struct PortLayout {
     pub hosts: Hosts,
     /// The Kafka port of node 1. The other nodes have the following ones.
     pub kafka: u16,
+    /// The console port of observer 1. The other observers have the following ones.
+    pub console: u16,
 }
 
 impl Default for PortLayout {
@@ -70,6 +72,8 @@ impl PortLayout {
             base,
             hosts,
             kafka: if base == DEFAULT_BASE_PORT { DEFAULT_KAFKA_PORT } else { base.saturating_add(61) },
+            // The observers use only the first three of their ten client ports.
+            console: base.saturating_add(5),
         }
     }
 
@@ -131,6 +135,12 @@ impl PortLayout {
         self.at(2, id)
     }
 
+    /// An observer's address for browsers.
+    #[must_use]
+    pub fn observer_console(self, id: u64) -> SocketAddr {
+        SocketAddr::new(self.observer(id).ip(), self.console + (self.observer(id).port() - self.observer(1).port()))
+    }
+
     /// Every address with a description.
     #[must_use]
     pub fn all(self) -> Vec<(SocketAddr, String)> {
@@ -143,6 +153,7 @@ impl PortLayout {
             all.push((self.observer(id), format!("observer-{id}")));
             all.push((self.observer_peer(id), format!("observer-{id}, peer port")));
             all.push((self.observer_metrics(id), format!("observer-{id}, metrics")));
+            all.push((self.observer_console(id), format!("observer-{id}, console")));
         }
         all
     }
@@ -292,7 +303,7 @@ mod tests {
     fn all_ports_differ_and_lie_within_the_block() {
         let ports = PortLayout::new(20_000, Hosts::Loopback);
         let all: BTreeSet<u16> = ports.all().iter().map(|(address, _)| address.port()).collect();
-        assert_eq!(all.len(), 21);
+        assert_eq!(all.len(), 24);
         assert!(all.iter().all(|port| (20_000..20_000 + PORT_COUNT).contains(port)));
     }
 

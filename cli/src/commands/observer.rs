@@ -4,8 +4,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use quorate_console::{ConsoleConfig, ConsoleError};
 use quorate_host::config::{load as load_layers, ConfigError, LoadedConfig};
-use quorate_observer::{run_observer, ExitAction, ObserverConfig};
+use quorate_observer::{run_observer_with, ExitAction, ObserverConfig, ObserverError, Started};
 
 use serde_json::json;
 
@@ -23,6 +24,8 @@ const OPTIONAL: &[&str] = &[
     "jwt.jwks_file",
     "initial_admin",
     "metrics_listen",
+    "console_listen",
+    "console_drill_reports",
     "log_file",
     "drill_wall_clock_file",
 ];
@@ -54,7 +57,7 @@ Follow docs/runbooks/observers-rebuild.md.")]
 
 pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
     let config = effective(args.config.as_deref(), &flags(&args.set)?).map_err(config_error)?.value;
-    match run_observer(config) {
+    match run_observer_with(config.clone(), |started| start_console(config, started)) {
         Ok(ExitAction::Stopped) => Ok(ExitCode::SUCCESS),
         Ok(ExitAction::Restart) => Err(restart_process()),
         Err(error) => {
@@ -62,6 +65,26 @@ pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
             Ok(u8::try_from(error.exit_code()).unwrap_or(1).into())
         }
     }
+}
+
+/// Starts the web console on its own thread, if it has a listen address.
+fn start_console(config: ObserverConfig, started: Started) -> Result<(), ObserverError> {
+    let Some(listen) = config.console_listen else { return Ok(()) };
+    let console = ConsoleConfig {
+        listen,
+        cluster: config.cluster(),
+        node: config.node(),
+        name: config.name,
+        observers: config.observers.into_iter().map(|member| member.address).collect(),
+        tls: started.tls.zip(config.tls.ca_file),
+        drill_reports: config.console_drill_reports,
+        fault_domains: started.fault_domains,
+    };
+    quorate_console::start(console).map_err(|error| match error {
+        ConsoleError::Listen(error) => error.into(),
+        ConsoleError::Tls(_) => ObserverError::Config(error.to_string()),
+        ConsoleError::Io(error) => ObserverError::io("cannot start the console", error),
+    })
 }
 
 /// Previews the rebuild of the directory (protocol M5), or executes it if `plan` is given.

@@ -25,6 +25,9 @@ pub struct DevArgs {
     /// First of the three Kafka ports [default: 9092, or 61 above another --port-base]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1_024..=65_000))]
     pub kafka_port: Option<u16>,
+    /// First of the three ports of the web console [default: 5 above --port-base]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1_024..=65_000))]
+    pub console_port: Option<u16>,
     /// Use TLS, authentication and ACLs, as a production cluster does
     #[arg(long)]
     pub secure: bool,

@@ -18,6 +18,7 @@ pub fn show(setup: &Setup, state: &ClusterState, elapsed: Duration, output: &Out
             "data": setup.display_path,
             "observers": setup.ports.observers(),
             "kafka": setup.ports.bootstrap_servers(),
+            "console": setup.console(),
             "profile": setup.profile(),
             "topic": TOPIC,
             "started_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
@@ -76,6 +77,8 @@ fn diagram(setup: &Setup, state: &ClusterState, elapsed: Duration) -> Vec<String
         row(&led),
         String::new(),
         format!("   * observer leader.   Data and logs: {}", setup.display_path.display()),
+        String::new(),
+        format!("   Web console: {}", setup.console()),
         String::new(),
     ]
 }

@@ -47,7 +47,8 @@ impl Setup {
         let lock = take_lock(&files, &display_path)?;
         let hosts = if args.hosts.is_empty() { Hosts::Loopback } else { Hosts::Namespaces };
         let ports = PortLayout::new(args.port_base, hosts);
-        let ports = PortLayout { kafka: args.kafka_port.unwrap_or(ports.kafka), ..ports };
+        let (kafka, console) = (args.kafka_port.unwrap_or(ports.kafka), args.console_port.unwrap_or(ports.console));
+        let ports = PortLayout { kafka, console, ..ports };
         check_ports(ports)?;
         if marker.is_some() && files.is_secure() != args.secure {
             let (was, fix) = if args.secure { ("without", "leave it out") } else { ("with", "add it") };
@@ -89,6 +90,11 @@ impl Setup {
     /// The path of the admin's profile, for display. `None` unless the cluster is secure.
     pub fn profile(&self) -> Option<PathBuf> {
         self.files.is_secure().then(|| FileLayout::new(&self.display_path).admin_profile())
+    }
+
+    /// The address of the first observer's console.
+    pub fn console(&self) -> String {
+        format!("{}://{}", if self.files.is_secure() { "https" } else { "http" }, self.ports.observer_console(1))
     }
 
     /// The path of the sample rows, for display.
@@ -180,11 +186,14 @@ fn check_ports(ports: PortLayout) -> Result<(), CliError> {
             return Ok(());
         };
         if started.elapsed() > PORT_RELEASE_TIMEOUT {
-            let is_kafka = (1..=NODES).any(|id| ports.node_kafka(id) == address);
-            return Err(CliError::error(format!(
-                "{error} with {}",
-                if is_kafka { "--kafka-port" } else { "--port-base" }
-            )));
+            let flag = if (1..=NODES).any(|id| ports.node_kafka(id) == address) {
+                "--kafka-port"
+            } else if (1..=NODES).any(|id| ports.observer_console(id) == address) {
+                "--console-port"
+            } else {
+                "--port-base"
+            };
+            return Err(CliError::error(format!("{error} with {flag}")));
         }
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -252,11 +261,14 @@ fn observer_config(files: &FileLayout, ports: PortLayout, cluster: ClusterId, id
         .collect();
     format!(
         "{HEADER}cluster_id = \"{cluster}\"\nnode_id = {id}\nname = \"{name}\"\ndata_dir = {}\nlisten = \"{}\"\n\
-         peer_listen = \"{}\"\nmetrics_listen = \"{}\"\nlog_file = {}\n{}{DISK_THRESHOLDS}observers = [\n{}]\n",
+         peer_listen = \"{}\"\nmetrics_listen = \"{}\"\nconsole_listen = \"{}\"\nconsole_drill_reports = {}\n\
+         log_file = {}\n{}{DISK_THRESHOLDS}observers = [\n{}]\n",
         quoted(&files.data(&name)),
         ports.observer(id),
         ports.observer_peer(id),
         ports.observer_metrics(id),
+        ports.observer_console(id),
+        quoted(&files.root.join("drills")),
         quoted(&files.log(&name)),
         plaintext(ports),
         peers.concat(),
@@ -272,6 +284,7 @@ mod tests {
             data: data.to_path_buf(),
             port_base: base,
             kafka_port: None,
+            console_port: None,
             restart_observers: crate::dev::args::RestartDelay(None),
             wal_size: "dev".to_owned(),
             hosts: Vec::new(),

@@ -16,6 +16,8 @@ const PEER_PORT_OFFSET: u16 = 100;
 const METRICS_PORT_OFFSET: u16 = 2_000;
 /// So is a data node's Kafka port, which makes it 9092 by default.
 const KAFKA_PORT_OFFSET: u16 = 1_791;
+/// And an observer's console port, which makes it 8101 by default.
+const CONSOLE_PORT_OFFSET: u16 = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -126,8 +128,8 @@ impl Host {
     }
 
     fn ports(&self) -> Vec<(String, u16)> {
-        let kafka = (self.role == Role::Node).then_some(KAFKA_PORT_OFFSET);
-        let offsets = [0, PEER_PORT_OFFSET, METRICS_PORT_OFFSET].into_iter().chain(kafka);
+        let of_role = if self.role == Role::Node { KAFKA_PORT_OFFSET } else { CONSOLE_PORT_OFFSET };
+        let offsets = [0, PEER_PORT_OFFSET, METRICS_PORT_OFFSET, of_role].into_iter();
         offsets.map(|offset| (self.name.clone(), self.port + offset)).collect()
     }
 
@@ -164,7 +166,7 @@ pub fn assign_ports(observers: &[HostArg], nodes: &[HostArg]) -> Result<Vec<Host
                 if arg.port.is_some() {
                     return Err(format!(
                         "{} overlaps another process; each also uses its port + {PEER_PORT_OFFSET} and + \
-                         {METRICS_PORT_OFFSET}, and a data node + {KAFKA_PORT_OFFSET}",
+                         {METRICS_PORT_OFFSET}, an observer + {CONSOLE_PORT_OFFSET}, and a data node + {KAFKA_PORT_OFFSET}",
                         host.address()
                     ));
                 }
@@ -206,6 +208,8 @@ pub fn server_config(host: &Host, cluster: ClusterId, observers: &[String], data
 /// The configuration of an observer.
 pub fn observer_config(host: &Host, cluster: ClusterId, observers: &[&Host], data_dir: &Path) -> String {
     let mut text = host.common_config(cluster, data_dir);
+    text.push_str("# To turn the web console off, remove this line.\n");
+    let _ = writeln!(text, "console_listen = \"{}\"", host.listen_at(CONSOLE_PORT_OFFSET));
     text.push_str("# This user gets the right `admin` at the first start of the cluster.\n");
     let _ = writeln!(text, "initial_admin = \"{ADMIN}\"\nobservers = [");
     for observer in observers {

@@ -25,8 +25,9 @@ const FAULT_DOMAINS_MIN: usize = 3;
 Give the observers' hosts with --observers. A host is a DNS name or an IP
 address, optionally with the client port (default 7101 for an observer, 7301 for
 a data node). A process also uses that port + 100 for peers, and + 2000 for
-metrics. A data node serves Kafka clients on its port + 1791 (9092), and may
-name its fault domain after `@`.
+metrics. An observer serves the web console on its port + 1000 (8101). A data
+node serves Kafka clients on its port + 1791 (9092), and may name its
+fault domain after `@`.
 
 Examples:
   quorate cluster init --observers o1,o2,o3 --nodes n1,n2,n3 --out prod

@@ -1,0 +1,122 @@
+//! The login of a secure cluster. It has no CSRF token yet, so it relies on the check of `Origin`.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::header::{COOKIE, SET_COOKIE};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Router};
+use maud::html;
+use quorate_client::{ConnectErrorKind, Credentials, Reason, Refusal, SecurityConfig};
+use quorate_host::listen::ConnectionInfo;
+
+use crate::http::{Params, Visit};
+use crate::view::{layout, widgets, Tone};
+use crate::Console;
+
+const COOKIE_ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Strict";
+
+pub fn routes() -> Router<Arc<Console>> {
+    Router::new().route("/login", get(show).post(log_in)).route("/logout", post(log_out))
+}
+
+/// Cookies do not separate ports, so the name separates the observers of one host.
+fn cookie_name(console: &Console) -> String {
+    format!("__Host-quorate-{}", console.config.node.get())
+}
+
+/// The session's token in a request.
+pub fn cookie_token<'a>(console: &Console, headers: &'a HeaderMap) -> Option<&'a str> {
+    let name = cookie_name(console);
+    let mut cookies = headers.get(COOKIE)?.to_str().ok()?.split(';');
+    cookies.find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))
+}
+
+async fn show(State(console): State<Arc<Console>>) -> Response {
+    if console.is_secure() {
+        form(&console, StatusCode::OK, None)
+    } else {
+        Redirect::to("/").into_response()
+    }
+}
+
+async fn log_in(
+    State(console): State<Arc<Console>>,
+    Extension(connection): Extension<ConnectionInfo>,
+    body: Body,
+) -> Response {
+    let Some(connector) = console.connector.clone() else { return Redirect::to("/").into_response() };
+    let (params, address) = (Params::from_form(body).await, connection.address().ip());
+    if let Err(wait) = console.throttle.charge(address) {
+        let why = format!("Too many failed logins from your address. Try again in {} s.", wait.as_secs() + 1);
+        return form(&console, StatusCode::TOO_MANY_REQUESTS, Some(&why));
+    }
+    let credentials = match params.text("token") {
+        "" => Credentials::password(params.text("user").trim(), params.text("password")),
+        token => Credentials::token(token),
+    };
+    match open_session(&console, SecurityConfig::new(connector, credentials)).await {
+        Ok((principal, token)) => {
+            console.throttle.refund(address);
+            connection.mark_authenticated();
+            // The audit log has only the console's address. These lines connect it to the browser's.
+            tracing::info!(%address, ?principal, "console login");
+            let cookie = format!("{}={token}; {COOKIE_ATTRIBUTES}", cookie_name(&console));
+            ([(SET_COOKIE, cookie)], Redirect::to("/")).into_response()
+        }
+        Err(refusal) => {
+            tracing::warn!(%address, why = ?refusal.message, "console login failed");
+            if matches!(refusal.reason, Reason::Unauthenticated | Reason::Forbidden) {
+                form(&console, StatusCode::UNAUTHORIZED, Some("The cluster did not accept these credentials."))
+            } else {
+                let why = "The console cannot reach the cluster. The observer's log has the cause.";
+                form(&console, StatusCode::SERVICE_UNAVAILABLE, Some(why))
+            }
+        }
+    }
+}
+
+/// Returns the principal, and the token of its new session.
+async fn open_session(console: &Console, security: SecurityConfig) -> Result<(String, String), Refusal> {
+    let client = console.connect(security).await.map_err(|error| match error.kind {
+        ConnectErrorKind::Refused(refusal) => refusal,
+        _ => Refusal::new(Reason::Unreachable, error.to_string(), "", ""),
+    })?;
+    let principal = client.admin().who_am_i().await?.principal;
+    Ok((principal.clone(), console.sessions.insert(client, principal)))
+}
+
+async fn log_out(visit: Visit) -> Response {
+    visit.console.sessions.remove(&visit.session);
+    let cookie = format!("{}=; Max-Age=0; {COOKIE_ATTRIBUTES}", cookie_name(&visit.console));
+    ([(SET_COOKIE, cookie)], Redirect::to("/login")).into_response()
+}
+
+fn form(console: &Console, status: StatusCode, problem: Option<&str>) -> Response {
+    let body = html! {
+        main.login {
+            (layout::brand())
+            section.card.padded {
+                h1 { "Log in" }
+                p.muted { "Use your account of the cluster. You are connected to " (console.config.name) "." }
+                @if let Some(problem) = problem { (widgets::notice(Tone::Bad, problem)) }
+                form.stack method="post" action="/login" {
+                    label { "User" input name="user" autocomplete="username" required autofocus; }
+                    label { "Password" input name="password" type="password" autocomplete="current-password" required; }
+                    button.primary { "Log in" }
+                }
+                details {
+                    summary { "Use a token instead" }
+                    form.stack method="post" action="/login" {
+                        label { "JSON Web Token" input name="token" type="password" autocomplete="off" required; }
+                        button { "Log in with the token" }
+                    }
+                }
+            }
+        }
+    };
+    (status, Html(layout::document("Log in", &body).into_string())).into_response()
+}

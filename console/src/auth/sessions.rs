@@ -1,0 +1,126 @@
+//! Sessions live in memory, so a restart of the observer ends them.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use maud::Markup;
+use quorate_client::{Client, ConnectError, SecurityConfig};
+use tokio::sync::OnceCell;
+
+use crate::{lock, Console};
+
+/// A session ends after this long without a request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// A session ends this long after its login.
+const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
+/// Beyond this many sessions, a login ends the least recently used one.
+const SESSIONS_MAX: usize = 128;
+/// The same for one principal, so that one user cannot end the sessions of all others.
+const SESSIONS_PER_PRINCIPAL_MAX: usize = 8;
+/// The number of results of actions that a session keeps until they are shown.
+const NOTICES_MAX: usize = 16;
+
+/// One user's connection to the cluster.
+pub struct Session {
+    pub client: Client,
+    /// `None` on a plaintext cluster.
+    pub principal: Option<String>,
+    csrf_token: String,
+    notices: Mutex<VecDeque<(u64, Markup)>>,
+}
+
+impl Session {
+    fn new(client: Client, principal: Option<String>) -> Arc<Self> {
+        Arc::new(Self { client, principal, csrf_token: new_token(), notices: Mutex::default() })
+    }
+
+    pub fn csrf_token(&self) -> &str {
+        &self.csrf_token
+    }
+
+    /// Compares in constant time.
+    pub fn has_csrf_token(&self, token: &str) -> bool {
+        blake3::hash(token.as_bytes()) == blake3::hash(self.csrf_token.as_bytes())
+    }
+
+    /// Keeps the result of an action for the next page. A link carries only its ID, so it cannot forge the text.
+    pub fn add_notice(&self, notice: Markup) -> u64 {
+        let (mut notices, id) = (lock(&self.notices), rand::random());
+        notices.truncate(NOTICES_MAX - 1);
+        notices.push_front((id, notice));
+        id
+    }
+
+    pub fn take_notice(&self, id: u64) -> Option<Markup> {
+        let mut notices = lock(&self.notices);
+        let position = notices.iter().position(|(known, _)| *known == id)?;
+        notices.remove(position).map(|(_, notice)| notice)
+    }
+}
+
+struct Entry {
+    session: Arc<Session>,
+    created: Instant,
+    last_used: Instant,
+}
+
+impl Entry {
+    fn is_valid(&self) -> bool {
+        self.created.elapsed() < LIFETIME && self.last_used.elapsed() < IDLE_TIMEOUT
+    }
+}
+
+#[derive(Default)]
+pub struct Sessions {
+    /// By the hash of the cookie's token, so that the time of a lookup reveals nothing about a token.
+    logged_in: Mutex<HashMap<blake3::Hash, Entry>>,
+    anonymous: OnceCell<Arc<Session>>,
+}
+
+impl Sessions {
+    /// The one session that all browsers share on a plaintext cluster. The first request connects it.
+    pub async fn anonymous(&self, console: &Console) -> Result<Arc<Session>, ConnectError> {
+        let connect = || async { Ok(Session::new(console.connect(SecurityConfig::default()).await?, None)) };
+        self.anonymous.get_or_try_init(connect).await.cloned()
+    }
+
+    /// Starts a session, and returns the token for its cookie.
+    pub fn insert(&self, client: Client, principal: String) -> String {
+        let (session, token, now) = (Session::new(client, Some(principal)), new_token(), Instant::now());
+        let mut entries = lock(&self.logged_in);
+        evict(&mut entries, SESSIONS_PER_PRINCIPAL_MAX, |entry| entry.session.principal == session.principal);
+        evict(&mut entries, SESSIONS_MAX, |_| true);
+        entries.insert(blake3::hash(token.as_bytes()), Entry { session, created: now, last_used: now });
+        token
+    }
+
+    pub fn find(&self, token: &str) -> Option<Arc<Session>> {
+        let mut entries = lock(&self.logged_in);
+        let entry = entries.get_mut(&blake3::hash(token.as_bytes())).filter(|entry| entry.is_valid())?;
+        entry.last_used = Instant::now();
+        Some(Arc::clone(&entry.session))
+    }
+
+    pub fn remove(&self, session: &Arc<Session>) {
+        lock(&self.logged_in).retain(|_, entry| !Arc::ptr_eq(&entry.session, session));
+    }
+
+    pub fn drop_expired(&self) {
+        lock(&self.logged_in).retain(|_, entry| entry.is_valid());
+    }
+}
+
+/// Removes the least recently used of the selected entries if there are `limit` of them.
+fn evict(entries: &mut HashMap<blake3::Hash, Entry>, limit: usize, select: impl Fn(&Entry) -> bool) {
+    let selected = || entries.iter().filter(|(_, entry)| select(entry));
+    let oldest = selected().min_by_key(|(_, entry)| entry.last_used).map(|(key, _)| *key);
+    if let Some(key) = oldest.filter(|_| selected().count() >= limit) {
+        entries.remove(&key);
+    }
+}
+
+/// 256 bits from a cryptographically secure generator.
+fn new_token() -> String {
+    format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>())
+}

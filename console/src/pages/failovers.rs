@@ -1,0 +1,97 @@
+//! Recent failovers, handoffs and stalls, with their phases as bars on a common scale.
+
+use maud::{html, Markup};
+use quorate_client::Refusal;
+use quorate_proto::v1::Failover;
+
+use super::{node_name, partition_link};
+use crate::http::Visit;
+use crate::view::format::{self, count, words, NONE};
+use crate::view::{widgets, Page, Tone};
+
+/// The page covers this many of the newest records.
+const RECORDS_MAX: u32 = 500;
+const HANDOFF: &str = "handoff";
+/// The phases in their order. The position selects the colour; any other phase is grey.
+const PHASES: [&str; 8] = [
+    "suspected",
+    "death_confirmed",
+    "permit",
+    "elected",
+    "noop_committed",
+    "lease",
+    "first_acknowledgement",
+    "routes_pushed",
+];
+
+pub async fn list(visit: Visit) -> Result<Page, Refusal> {
+    let mut all = visit.reader().list_failovers(RECORDS_MAX).await?.failovers;
+    all.reverse();
+    let (handoffs, unplanned): (Vec<_>, Vec<_>) = all.iter().partition(|failover| failover.cause == HANDOFF);
+    let longest = |of: &[&Failover]| {
+        of.iter().map(|failover| seconds(failover)).reduce(f64::max).map_or(NONE.to_owned(), format::latency)
+    };
+    let (shown, pager) = widgets::paged(&visit, &all);
+    let scale = shown.iter().map(seconds).fold(1e-6, f64::max);
+    let rows = shown.iter().map(|failover| row(&visit, failover, scale));
+    let headings = ["Time", "Partition", "Cause", "Leader", "#Duration", "Phases"];
+    let content = html! {
+        (widgets::figures(&[
+            ("Recent failovers and stalls", count(unplanned.len() as u64)),
+            ("The longest of them", longest(&unplanned)),
+            ("Recent handoffs", count(handoffs.len() as u64)),
+            ("The longest of them", longest(&handoffs)),
+        ]))
+        section.card {
+            div.legend { @for phase in PHASES { span class={ "key " (class(phase)) } { (words(phase)) } } }
+            (widgets::table(&headings, rows, "No failover has been recorded."))
+            (pager)
+        }
+    };
+    Ok(Page::new("Failovers", content).live(2))
+}
+
+fn seconds(failover: &Failover) -> f64 {
+    failover.phases.iter().map(|phase| phase.duration_us as f64 / 1e6).sum()
+}
+
+fn class(phase: &str) -> String {
+    PHASES
+        .iter()
+        .position(|known| *known == phase)
+        .map_or("phase-other".to_owned(), |position| format!("phase-{position}"))
+}
+
+fn row(visit: &Visit, failover: &Failover, scale: f64) -> Markup {
+    let tone = if failover.cause == HANDOFF { Tone::Accent } else { Tone::Warn };
+    let mut end = 0.0;
+    let mut bars = Vec::new();
+    for phase in &failover.phases {
+        let seconds = phase.duration_us as f64 / 1e6;
+        let (x, width) = (end, 100.0 * seconds / scale);
+        bars.push((phase, x, width, format!("{} {}", words(&phase.name), format::latency(seconds))));
+        end += width;
+    }
+    let description: Vec<&str> = bars.iter().map(|(.., text)| text.as_str()).collect();
+    html! {
+        tr {
+            td.nowrap { (format::time(failover.at_us)) }
+            td { (partition_link(&failover.topic, failover.partition)) }
+            td { (widgets::badge(tone, &words(&failover.cause))) }
+            td.nowrap {
+                (node_name(visit, failover.old_leader_node))
+                @if failover.withdrawn { " stayed" } @else { " → " (node_name(visit, failover.new_leader_node)) }
+            }
+            td.number { (format::latency(seconds(failover))) }
+            td.wide {
+                svg.phases viewBox="0 0 100 1" preserveAspectRatio="none" role="img" aria-label=(description.join(", ")) {
+                    @for (phase, x, width, text) in &bars {
+                        rect class=(class(&phase.name)) x=(format!("{x:.2}")) width=(format!("{width:.2}")) height="1" {
+                            title { (text) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

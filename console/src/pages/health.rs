@@ -1,0 +1,90 @@
+//! The cluster's health in one sentence, and the answer of `quorate why`.
+
+use std::time::Duration;
+
+use maud::{html, Markup};
+use quorate_proto::v1::{ExplainResponse, Explanation, NodeDescription, Remark};
+
+use super::partition_link;
+use crate::view::format::{self, count, plural, sentence};
+use crate::view::{widgets, Tone};
+
+/// The overview explains this many partitions.
+const EXPLANATIONS_MAX: usize = 3;
+
+pub fn banner(why: &ExplainResponse, nodes: &[NodeDescription]) -> Markup {
+    let (tone, headline) = headline(why, nodes);
+    let mut worst: Vec<&Explanation> = why.explanations.iter().collect();
+    worst.sort_by_key(|explanation| explanation.serving);
+    let paused = worst.iter().filter(|explanation| !explanation.serving);
+    let paused_ms = paused.filter_map(|explanation| u64::try_from(explanation.since_ms).ok()).max();
+    html! {
+        section #health class={ "health " (tone.class()) } {
+            div.headline {
+                span.pulse {}
+                p role="status" { (headline) }
+                @if let Some(ms) = paused_ms {
+                    span.stopwatch title="Time since the first partition paused" data-elapsed-ms=(ms) {
+                        (format::age(Some(Duration::from_millis(ms))))
+                    }
+                }
+            }
+            @for remark in &why.remarks { (self::remark(remark)) }
+            @for explanation in worst.iter().take(EXPLANATIONS_MAX) {
+                div.why {
+                    (partition_link(&explanation.topic, explanation.partition))
+                    div { (self::explanation(explanation)) }
+                }
+            }
+            @if worst.len() > EXPLANATIONS_MAX { p.why.muted { "The pages of the topics show the other partitions." } }
+        }
+    }
+}
+
+fn headline(why: &ExplainResponse, nodes: &[NodeDescription]) -> (Tone, String) {
+    let all = plural(why.partitions.into(), "partition");
+    let paused = why.partitions.saturating_sub(why.serving);
+    if why.directory_lost {
+        return (Tone::Bad, "The observers have lost the directory. Nothing is served until it is rebuilt.".to_owned());
+    }
+    if paused > 0 {
+        let verb = if paused == 1 { "is" } else { "are" };
+        return (Tone::Bad, format!("{} of {all} {verb} not served.", count(paused.into())));
+    }
+    let served = match why.partitions {
+        0 => "There are no partitions to serve".to_owned(),
+        1 => "The only partition is served".to_owned(),
+        _ => format!("All {all} are served"),
+    };
+    let mut problems = nodes.iter().filter_map(|node| match (node.health.as_str(), node.disk.as_str()) {
+        ("up", "") => None,
+        ("up", disk) => Some(format!("{} reports: {disk}", node.name)),
+        ("unknown", _) => Some(format!("{} has not reported", node.name)),
+        (health, _) => Some(format!("{} is {health}", node.name)),
+    });
+    let problem = match (problems.next(), problems.count()) {
+        _ if !why.observers_have_majority => "the observers have no quorum".to_owned(),
+        (Some(problem), 0) => problem,
+        (Some(_), others) => format!("{} nodes are unhealthy", others + 1),
+        _ if !why.explanations.is_empty() || !why.remarks.is_empty() => "there are warnings".to_owned(),
+        _ => return (Tone::Good, format!("{served}. Nothing to do.")),
+    };
+    (Tone::Warn, format!("{served}, but {problem}."))
+}
+
+pub fn explanation(explanation: &Explanation) -> Markup {
+    html! {
+        p { (sentence(&explanation.summary)) }
+        (widgets::facts(&[
+            ("Waits for", explanation.waits_for.clone()),
+            ("Next", explanation.next.clone()),
+            ("Your action", explanation.action.clone()),
+            ("Runbook", explanation.runbook.clone()),
+        ]))
+        @for remark in &explanation.remarks { (self::remark(remark)) }
+    }
+}
+
+fn remark(remark: &Remark) -> Markup {
+    html! { p.remark { (sentence(&remark.text)) @if !remark.runbook.is_empty() { " See " code { (remark.runbook) } } } }
+}

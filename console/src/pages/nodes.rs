@@ -1,0 +1,96 @@
+//! Data nodes and observers, the drain, and the clients that are connected.
+
+use maud::{html, Markup};
+use quorate_client::{NodeId, Refusal};
+use quorate_proto::v1::NodeDescription;
+
+use crate::http::{invalid, Visit};
+use crate::view::format::{count, NONE};
+use crate::view::{widgets, Page, Tone};
+
+/// The role of a data node.
+pub const DATA_NODE: &str = "server";
+const DRAINING: &str = "draining";
+
+pub async fn list(visit: Visit) -> Result<Page, Refusal> {
+    let listed = visit.reader().list_nodes().await?;
+    let (servers, observers): (Vec<_>, Vec<_>) = listed.nodes.iter().partition(|node| node.role == DATA_NODE);
+    let domains = visit.console.config.fault_domains.borrow().clone();
+    let common = |node: &NodeDescription| {
+        html! { td { strong { (node.name) } } td { (state_badge(node)) } td { code { (node.address) } } td { (node.version) } }
+    };
+    let servers = servers.into_iter().map(|node| {
+        html! {
+            tr id={ "node-" (node.id) } {
+                (common(node))
+                td { (domains.get(&NodeId(node.id)).map_or(NONE, String::as_str)) }
+                td.number { (node.leaders) }
+                td.number { (node.replicas) }
+                td.number { (drain_button(&visit, node)) }
+            }
+        }
+    });
+    let headings = ["Node", "State", "Address", "Version", "Fault domain", "#Leaders", "#Replicas", "#Action"];
+    let observers = observers.into_iter().map(|node| html! { tr { (common(node)) } });
+    let content = html! {
+        (widgets::card("Data nodes", &widgets::table(&headings, servers, "No data node has registered.")))
+        (widgets::card("Observers", &widgets::table(&["Observer", "State", "Address", "Version"], observers, "")))
+        (widgets::unless_authoritative(listed.authoritative))
+    };
+    Ok(Page::new("Nodes", content).live(1))
+}
+
+pub fn state_badge(node: &NodeDescription) -> Markup {
+    let (tone, text) = match (node.health.as_str(), node.state.as_str()) {
+        ("dead", _) => (Tone::Bad, "dead"),
+        ("up", _) if !node.disk.is_empty() => (Tone::Bad, node.disk.as_str()),
+        ("up", "") => (Tone::Good, "up"),
+        ("up", "follower") => (Tone::Good, "follower"),
+        ("up", "leader") => (Tone::Accent, "leader"),
+        ("up", state) | (state, _) => (Tone::Warn, state),
+    };
+    widgets::badge(tone, text)
+}
+
+fn drain_button(visit: &Visit, node: &NodeDescription) -> Markup {
+    let (verb, effect) = match node.state.as_str() {
+        DRAINING => ("Undrain", "It can then lead partitions again."),
+        _ => ("Drain", "It hands over all its leaderships and receives no new ones."),
+    };
+    let fields = html! {
+        (widgets::hidden("node", &node.name))
+        (widgets::hidden("verb", verb))
+        button.small aria-label={ (verb) " " (node.name) } { (verb) }
+    };
+    widgets::form(visit, "/nodes", Some(&format!("{verb} {}? {effect}", node.name)), &fields)
+}
+
+pub async fn drain(visit: Visit) -> Result<String, Refusal> {
+    let drain = match visit.params.text("verb") {
+        "Drain" => true,
+        "Undrain" => false,
+        _ => return Err(invalid("the form names no action", "reload the page")),
+    };
+    let node = visit.client().admin().drain_node(visit.params.text("node"), drain).await?;
+    Ok(format!("{} is {}.", node.name, if drain { "handing over its leaderships" } else { "no longer draining" }))
+}
+
+pub async fn clients(visit: Visit) -> Result<Page, Refusal> {
+    let listed = visit.reader().list_nodes().await?;
+    let rows = listed.clients.iter().map(|clients| {
+        html! {
+            tr {
+                td { strong { (if clients.version.is_empty() { "unknown" } else { &clients.version }) } }
+                td.number { (clients.protocol_version) }
+                td.number { (count(clients.count.into())) }
+                td { @for id in clients.client_ids.iter().filter(|id| !id.is_empty()) { code.chip { (id) } " " } }
+            }
+        }
+    });
+    let headings = ["Version", "#Protocol", "#Clients", "Some of their IDs"];
+    let content = html! {
+        (widgets::card("Clients by version", &widgets::table(&headings, rows, "No client is connected.")))
+        p.muted { "These clients watch the routes at an observer. Kafka clients connect only to data nodes, and are not listed." }
+    };
+    Ok(Page::new("Clients", content).live(3))
+}

@@ -1,0 +1,117 @@
+//! One record: its content, its origin, and what each group did with it.
+
+use maud::{html, Markup};
+use quorate_client::{ConsumerRecord, Offset, RecordTrace, Refusal};
+use quorate_proto::groups::TRACE_EVENTS_MAX;
+use quorate_proto::v1::{GroupTrace, RecordState, TraceEvent, TraceEventKind as Kind};
+
+use super::{messages, node_name};
+use crate::http::Visit;
+use crate::view::{format, widgets, Page, Tone};
+
+/// The page shows this many bytes of the value.
+const VALUE_BYTES: usize = 64 << 10;
+/// And this many of a key or a header.
+const FIELD_BYTES: usize = 1 << 10;
+/// And this many headers.
+const HEADERS_MAX: usize = 100;
+
+pub async fn show(visit: Visit) -> Result<Page, Refusal> {
+    let (topic, partition, offset) = (visit.topic()?, visit.partition()?, visit.params.number("offset")?);
+    // The trace comes first because it fails for an offset that does not exist, where a read would wait.
+    let trace = visit.client().trace(&topic, partition, Offset(offset)).await?;
+    let read = messages::read(&visit, &topic, partition, offset..offset.saturating_add(1), |record| content(&record));
+    let content = html! {
+        @match read.await {
+            Ok(rendered) => { @for record in &rendered { (record) } }
+            Err(refusal) => (widgets::refusal(&refusal)),
+        }
+        (widgets::card("Trace", &html! { div.body { (self::trace(&visit, &trace)) } }))
+    };
+    let path = format!("/topics/{topic}");
+    let page =
+        Page::new(format!("Offset {offset}"), content).below("Topics", "/topics").below(format::topic(&topic), &path);
+    Ok(page.below(format!("Partition {}", partition.get()), format!("{path}/{}", partition.get())))
+}
+
+fn content(record: &ConsumerRecord) -> Markup {
+    let field =
+        |bytes: Option<&[u8]>| bytes.map_or(format::NONE.to_owned(), |bytes| format::payload(bytes, FIELD_BYTES));
+    let body = html! {
+        div.body {
+            @if record.value_is_null { p.muted { "The value is null." } } @else { pre { (format::payload(&record.value, VALUE_BYTES)) } }
+            dl.facts {
+                dt { "Size" } dd { (format::bytes(record.value.len() as f64)) }
+                dt { "Key" } dd { code { (field(record.key.as_deref())) } }
+                dt { "Idempotency key" } dd { code { (field(record.idempotency_key.as_deref())) } }
+                dt { "Timestamp" } dd { (format::time(record.timestamp.0)) }
+                @for (name, value) in record.headers.iter().take(HEADERS_MAX) {
+                    dt { "Header" } dd { code { (field(Some(name.as_bytes()))) ": " (field(value.as_deref())) } }
+                }
+                @if record.headers.len() > HEADERS_MAX { dt { "Header" } dd { (record.headers.len() - HEADERS_MAX) " more" } }
+            }
+        }
+    };
+    widgets::card("Content", &body)
+}
+
+fn trace(visit: &Visit, trace: &RecordTrace) -> Markup {
+    let origin = &trace.publication;
+    let client = if origin.client_id.is_empty() { String::new() } else { format!(", client {}", origin.client_id) };
+    let leader = node_name(visit, origin.leader_node);
+    html! {
+        ol.timeline {
+            (step(origin.received_at_us, &format!("Published by {}{client}", origin.principal)))
+            (step(origin.log_time_us, &format!("Committed under leader {leader}, epoch {}", origin.leader_epoch)))
+        }
+        @for group in &trace.groups {
+            h3 { "Group " a href={ "/groups/" (group.group) } { (group.group) } " " (state(group)) }
+            @if group.events.len() >= TRACE_EVENTS_MAX { p.muted { "Only the latest " (TRACE_EVENTS_MAX) " events are shown." } }
+            ol.timeline { @for event in &group.events { (step(event.earliest_us, &describe(event))) } }
+        }
+        @if trace.groups.is_empty() { p.muted { "No consumer group is known to this partition." } }
+        @if !trace.is_complete() {
+            p.muted { "The record is older than the history, so earlier events are missing. The states are current." }
+        }
+    }
+}
+
+fn step(at_us: i64, what: &str) -> Markup {
+    html! { li { span.muted.nowrap { (format::time(at_us)) } span { (format::payload(what.as_bytes(), FIELD_BYTES)) } } }
+}
+
+fn state(group: &GroupTrace) -> Markup {
+    let (tone, text) = match group.state() {
+        RecordState::RecordNoOffset | RecordState::Unspecified => (Tone::Plain, "no offset in this partition"),
+        RecordState::RecordWaiting => (Tone::Plain, "waiting for delivery"),
+        RecordState::RecordInFlight => (Tone::Accent, "delivered, not acknowledged"),
+        RecordState::RecordRetrying => (Tone::Warn, "failed, not acknowledged"),
+        RecordState::RecordDone => {
+            let is_move = |kind: &Kind| matches!(kind, Kind::TraceSeek | Kind::TraceReset);
+            match group.events.iter().map(TraceEvent::kind).rfind(|kind| !is_move(kind)) {
+                Some(Kind::TraceAcked) => (Tone::Good, "acknowledged"),
+                Some(Kind::TraceDeadLettered) => (Tone::Bad, "dead-lettered"),
+                _ => (Tone::Plain, "acknowledged, dead-lettered or skipped"),
+            }
+        }
+    };
+    widgets::badge(tone, text)
+}
+
+fn describe(event: &TraceEvent) -> String {
+    let TraceEvent { actor, attempt, reason, .. } = event;
+    let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+    let by = if actor.is_empty() { String::new() } else { format!(" by {actor}") };
+    let offset = |offset: Option<u64>| offset.map_or("none".to_owned(), |offset| offset.to_string());
+    match event.kind() {
+        Kind::TraceDelivered => format!("Delivered to {actor}, attempt {attempt}"),
+        Kind::TraceAcked => format!("Acknowledged{by}"),
+        Kind::TraceNacked => format!("Nacked{by}, attempt {attempt}{reason}"),
+        Kind::TraceDeadLettered => format!("Dead-lettered{by}"),
+        Kind::TraceRequeued => format!("Requeued{by}"),
+        Kind::TraceSeek | Kind::TraceReset => {
+            format!("Offset moved{by} from {} to {}", offset(event.from_offset), offset(event.to_offset))
+        }
+        Kind::Unspecified => format!("Unknown event{by}"),
+    }
+}
