@@ -5,6 +5,7 @@
 const STALE_AFTER_MS = 4000;
 // A refresh is abandoned after this long.
 const FETCH_TIMEOUT_MS = 20000;
+const NO_ANSWER = "The observer that serves this page does not answer. Try the console of another observer.";
 
 const content = document.getElementById("content");
 // For each live region, the time of its last successful refresh.
@@ -64,7 +65,7 @@ async function follow(region) {
     try {
       if (!(await refresh(region))) return;
     } catch {
-      lastProblem = "The observer that serves this console does not answer. Try the console of another observer.";
+      lastProblem = "";
     }
   }
 }
@@ -81,7 +82,7 @@ function showAge() {
   const [freshness, warning] = ["freshness", "stale"].map((id) => document.getElementById(id));
   setText(freshness, stale ? `Updated ${Math.round(age / 1000)} s ago` : "Live");
   freshness.classList.toggle("warn", stale);
-  setText(warning, `The data below is out of date. ${lastProblem}`);
+  setText(warning, `The data below is out of date. ${lastProblem || NO_ANSWER}`);
   warning.hidden = !stale;
   for (const stopwatch of stale ? [] : content.querySelectorAll("[data-elapsed-ms]")) {
     const seconds = (Number(stopwatch.dataset.elapsedMs) + age) / 1000;

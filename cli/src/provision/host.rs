@@ -166,7 +166,8 @@ pub fn assign_ports(observers: &[HostArg], nodes: &[HostArg]) -> Result<Vec<Host
                 if arg.port.is_some() {
                     return Err(format!(
                         "{} overlaps another process; each also uses its port + {PEER_PORT_OFFSET} and + \
-                         {METRICS_PORT_OFFSET}, an observer + {CONSOLE_PORT_OFFSET}, and a data node + {KAFKA_PORT_OFFSET}",
+                         {METRICS_PORT_OFFSET}, an observer + {CONSOLE_PORT_OFFSET}, and a data node + \
+                         {KAFKA_PORT_OFFSET}",
                         host.address()
                     ));
                 }

@@ -8,6 +8,7 @@ mod bad_input;
 mod catch_up;
 mod chaos;
 mod commands;
+mod console;
 mod dev;
 mod diagnostics;
 mod directory_rebuild;

@@ -12,6 +12,7 @@ use axum::{Extension, Router};
 use maud::html;
 use quorate_client::{ConnectErrorKind, Credentials, Reason, Refusal, SecurityConfig};
 use quorate_host::listen::ConnectionInfo;
+use quorate_proto::v1::{ResourceKind, WhoAmIResponse};
 
 use crate::http::{Params, Visit};
 use crate::view::{layout, widgets, Tone};
@@ -59,13 +60,13 @@ async fn log_in(
         token => Credentials::token(token),
     };
     match open_session(&console, SecurityConfig::new(connector, credentials)).await {
-        Ok((principal, token)) => {
+        Ok((user, token)) => {
             console.throttle.refund(address);
             connection.mark_authenticated();
             // The audit log has only the console's address. These lines connect it to the browser's.
-            tracing::info!(%address, ?principal, "console login");
+            tracing::info!(%address, principal = ?user.principal, "console login");
             let cookie = format!("{}={token}; {COOKIE_ATTRIBUTES}", cookie_name(&console));
-            ([(SET_COOKIE, cookie)], Redirect::to("/")).into_response()
+            ([(SET_COOKIE, cookie)], Redirect::to(first_page(&user))).into_response()
         }
         Err(refusal) => {
             tracing::warn!(%address, why = ?refusal.message, "console login failed");
@@ -79,14 +80,25 @@ async fn log_in(
     }
 }
 
-/// Returns the principal, and the token of its new session.
-async fn open_session(console: &Console, security: SecurityConfig) -> Result<(String, String), Refusal> {
+/// Returns the user, and the token of its new session.
+async fn open_session(console: &Console, security: SecurityConfig) -> Result<(WhoAmIResponse, String), Refusal> {
     let client = console.connect(security).await.map_err(|error| match error.kind {
         ConnectErrorKind::Refused(refusal) => refusal,
         _ => Refusal::new(Reason::Unreachable, error.to_string(), "", ""),
     })?;
-    let principal = client.admin().who_am_i().await?.principal;
-    Ok((principal.clone(), console.sessions.insert(client, principal)))
+    let user = client.admin().who_am_i().await?;
+    let token = console.sessions.insert(client, user.principal.clone());
+    Ok((user, token))
+}
+
+/// The overview needs a right on the cluster.
+fn first_page(user: &WhoAmIResponse) -> &'static str {
+    let mut resources = user.rules.iter().filter_map(|rule| rule.resource.as_ref());
+    if resources.any(|resource| resource.kind() == ResourceKind::Cluster) {
+        "/"
+    } else {
+        "/topics"
+    }
 }
 
 async fn log_out(visit: Visit) -> Response {

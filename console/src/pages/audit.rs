@@ -51,11 +51,15 @@ fn row(record: &AuditRecord) -> Markup {
             td { (record.id) }
             td.nowrap { (format::time(record.at_us)) }
             td { (text(&record.principal)) div.muted { (record.address) } }
-            td { strong { (text(&record.operation)) } " " (text(&record.subject)) div.muted { (text(&record.arguments)) } }
+            td {
+                strong { (text(&record.operation)) } " " (text(&record.subject)) div.muted { (text(&record.arguments)) }
+            }
             td { (widgets::badge(if record.result == "OK" { Tone::Good } else { Tone::Bad }, &record.result)) }
             td {
                 (text(&record.effect))
-                @if record.suppressed > 0 { div.muted { (plural(record.suppressed, "earlier denial")) " not recorded" } }
+                @if record.suppressed > 0 {
+                    div.muted { (plural(record.suppressed, "earlier denial")) " not recorded" }
+                }
             }
         }
     }

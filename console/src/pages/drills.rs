@@ -37,7 +37,7 @@ pub async fn list(visit: Visit) -> Result<Page, Refusal> {
     let content = match with_library(&visit, |_, contents| Ok(contents)).await? {
         Some(contents) => library(&visit, contents),
         None => {
-            let text = "Set `console_drill_reports` in this observer's configuration to the folder of the chaos job's reports.";
+            let text = "Set `console_drill_reports` on this observer to the folder of the chaos job's reports.";
             html! { section.card { (widgets::empty(text)) } }
         }
     };
@@ -50,13 +50,18 @@ fn library(visit: &Visit, mut contents: Contents) -> Markup {
     let rows = shown.iter().map(|report| row(report, &contents));
     let headings = ["Report", "Verdict", "Started", "#Duration", "#Faults", "Reasons and notes"];
     html! {
-        @for problem in &contents.problems { (widgets::notice(Tone::Bad, &format!("The library is not intact: {problem}"))) }
+        @for problem in &contents.problems {
+            (widgets::notice(Tone::Bad, &format!("The library is not intact: {problem}")))
+        }
         @if let Some(last) = contents.missed_weeks.last() {
             @let weeks = plural(contents.missed_weeks.len() as u64, "week");
-            (widgets::notice(Tone::Warn, &format!("The weekly drill has no result for {weeks}, last for the week of {last}.")))
+            @let text = format!("The weekly drill has no result for {weeks}, last for the week of {last}.");
+            (widgets::notice(Tone::Warn, &text))
         }
         section.card { (widgets::table(&headings, rows, "No drill has written a report to the folder yet.")) (pager) }
-        @if !contents.reports.is_empty() { p.muted { "The listed reports are signed with the key " code { (contents.public_key) } } }
+        @if !contents.reports.is_empty() && contents.problems.is_empty() {
+            p.muted { "The listed reports are signed with the key " code { (contents.public_key) } }
+        }
     }
 }
 
@@ -86,10 +91,10 @@ pub async fn report(visit: Visit) -> Response {
     let number = visit.params.number::<u64>("number").ok();
     let read = move |library: &Library, contents: Contents| {
         let report = contents.reports.iter().find(|report| Some(report.number) == number);
-        report
-            .map(|report| std::fs::read(library.path_of(report, "html")))
-            .transpose()
-            .map_err(|error| error.to_string())
+        // The list has a report whose data is intact, even if its page is not.
+        let intact = report.filter(|report| !contents.problems.iter().any(|text| text.contains(&report.file_stem())));
+        let page = intact.map(|report| std::fs::read(library.path_of(report, "html")));
+        page.transpose().map_err(|error| error.to_string())
     };
     match with_library(&visit, read).await.map(Option::flatten) {
         Ok(Some(page)) => ([(CONTENT_SECURITY_POLICY, REPORT_POLICY)], Html(page)).into_response(),

@@ -1,5 +1,7 @@
 //! Recent failovers, handoffs and stalls, with their phases as bars on a common scale.
 
+use std::cmp::Reverse;
+
 use maud::{html, Markup};
 use quorate_client::Refusal;
 use quorate_proto::v1::Failover;
@@ -26,7 +28,7 @@ const PHASES: [&str; 8] = [
 
 pub async fn list(visit: Visit) -> Result<Page, Refusal> {
     let mut all = visit.reader().list_failovers(RECORDS_MAX).await?.failovers;
-    all.reverse();
+    all.sort_by_key(|failover| Reverse(failover.at_us));
     let (handoffs, unplanned): (Vec<_>, Vec<_>) = all.iter().partition(|failover| failover.cause == HANDOFF);
     let longest = |of: &[&Failover]| {
         of.iter().map(|failover| seconds(failover)).reduce(f64::max).map_or(NONE.to_owned(), format::latency)
@@ -84,7 +86,8 @@ fn row(visit: &Visit, failover: &Failover, scale: f64) -> Markup {
             }
             td.number { (format::latency(seconds(failover))) }
             td.wide {
-                svg.phases viewBox="0 0 100 1" preserveAspectRatio="none" role="img" aria-label=(description.join(", ")) {
+                svg.phases viewBox="0 0 100 1" preserveAspectRatio="none" role="img"
+                    aria-label=(description.join(", ")) {
                     @for (phase, x, width, text) in &bars {
                         rect class=(class(&phase.name)) x=(format!("{x:.2}")) width=(format!("{width:.2}")) height="1" {
                             title { (text) }

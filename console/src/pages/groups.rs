@@ -58,7 +58,11 @@ pub async fn list(visit: Visit) -> Result<Page, Refusal> {
                     (widgets::badge(tone, state))
                     @if description.kafka_coordinator != 0 { " " (widgets::badge(Tone::Plain, "Kafka")) }
                 }
-                td { @for topic in &description.topics { a href={ "/topics/" (topic.topic) } { (format::topic(&topic.topic)) } " " } }
+                td {
+                    @for topic in &description.topics {
+                        a href={ "/topics/" (topic.topic) } { (format::topic(&topic.topic)) } " "
+                    }
+                }
                 td.number { (description.members.len()) }
                 (lag_cells(group))
             }
@@ -100,7 +104,9 @@ fn member_row(member: &MemberDescription) -> Markup {
         tr {
             td {
                 strong { (member.name) }
-                @if !member.slow.is_empty() { " " (widgets::badge(Tone::Warn, &plural(member.slow.len() as u64, "slow record"))) }
+                @if !member.slow.is_empty() {
+                    " " (widgets::badge(Tone::Warn, &plural(member.slow.len() as u64, "slow record")))
+                }
             }
             td { (member.principal) }
             td { (format::topic(&member.topic)) }

@@ -1,5 +1,6 @@
 //! The cluster's health in one sentence, and the answer of `quorate why`.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use maud::{html, Markup};
@@ -9,13 +10,13 @@ use super::partition_link;
 use crate::view::format::{self, count, plural, sentence};
 use crate::view::{widgets, Tone};
 
-/// The overview explains this many partitions.
-const EXPLANATIONS_MAX: usize = 3;
+/// The overview explains this many different states of partitions.
+const STATES_MAX: usize = 2;
 
 pub fn banner(why: &ExplainResponse, nodes: &[NodeDescription]) -> Markup {
     let (tone, headline) = headline(why, nodes);
     let mut worst: Vec<&Explanation> = why.explanations.iter().collect();
-    worst.sort_by_key(|explanation| explanation.serving);
+    worst.sort_by_key(|explanation| (explanation.serving, &explanation.state, Reverse(explanation.since_ms)));
     let paused = worst.iter().filter(|explanation| !explanation.serving);
     let paused_ms = paused.filter_map(|explanation| u64::try_from(explanation.since_ms).ok()).max();
     html! {
@@ -30,13 +31,16 @@ pub fn banner(why: &ExplainResponse, nodes: &[NodeDescription]) -> Markup {
                 }
             }
             @for remark in &why.remarks { (self::remark(remark)) }
-            @for explanation in worst.iter().take(EXPLANATIONS_MAX) {
+            // Partitions in the same state usually have the same cause, so one explains them all.
+            @for same in worst.chunk_by(|a, b| a.state == b.state).take(STATES_MAX) {
                 div.why {
-                    (partition_link(&explanation.topic, explanation.partition))
-                    div { (self::explanation(explanation)) }
+                    div {
+                        (partition_link(&same[0].topic, same[0].partition))
+                        @if same.len() > 1 { p.muted { "and " (same.len() - 1) " more" } }
+                    }
+                    div { (explanation(same[0])) }
                 }
             }
-            @if worst.len() > EXPLANATIONS_MAX { p.why.muted { "The pages of the topics show the other partitions." } }
         }
     }
 }

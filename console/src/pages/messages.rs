@@ -19,13 +19,13 @@ pub async fn browse(visit: Visit) -> Result<Page, Refusal> {
     let last_partition = visit.client().list_partitions(&topic).await?.len().saturating_sub(1);
     let found =
         if params.text("by") == "key" { by_key(&visit, &topic).await } else { by_position(&visit, &topic).await };
-    let modes = [("latest", "Latest"), ("offset", "From offset"), ("time", "From time"), ("key", "Idempotency key")];
+    let modes = [("offset", "From offset"), ("time", "From time"), ("key", "Idempotency key")];
     let content = html! {
         form.card.padded.search action=(visit.path) {
             label { "Find" (widgets::select("by", &modes, params.text("by"))) }
             label.grow {
-                "Offset, time or key"
-                input name="at" value=(params.text("at")) placeholder="1200, 15m, 2026-01-31T09:30:00Z or a key";
+                "Offset, time or key. Without an offset, the latest records are shown."
+                input name="at" value=(params.text("at")) placeholder="1200, 15m or 2026-01-31T09:30:00Z";
             }
             label {
                 "Partition"
@@ -47,9 +47,8 @@ async fn by_position(visit: &Visit, topic: &str) -> Result<Markup, Refusal> {
     let offset_of = |at| async move { client.list_offset(topic, partition, at).await.map(Offset::get) };
     let (first, end) = tokio::try_join!(offset_of(StartAt::Earliest), offset_of(StartAt::Latest))?;
     let start = match params.text("by") {
-        "offset" => params.number("at")?,
         "time" => offset_of(StartAt::Time(params.time("at")?)).await?,
-        _ => end.saturating_sub(PAGE_RECORDS),
+        _ => params.optional_number("at")?.unwrap_or(end.saturating_sub(PAGE_RECORDS)),
     };
     let start = start.max(first).min(end);
     let stop = end.min(start + PAGE_RECORDS);
@@ -140,9 +139,13 @@ fn row(topic: &str, record: &ConsumerRecord) -> Markup {
         tr {
             td { a href={ "/topics/" (topic) "/" (partition) "/" (offset) } { (partition) " @ " (offset) } }
             td.nowrap { (format::time(record.log_time.0)) }
-            td.clip.narrow { code { (record.key.as_ref().map_or(NONE.to_owned(), |key| format::payload(key, PREVIEW_BYTES))) } }
+            td.clip.narrow {
+                code { (record.key.as_ref().map_or(NONE.to_owned(), |key| format::payload(key, PREVIEW_BYTES))) }
+            }
             td.clip {
-                @if record.value_is_null { em.muted { "null" } } @else { code { (format::payload(&record.value, PREVIEW_BYTES)) } }
+                @if record.value_is_null { em.muted { "null" } } @else {
+                    code { (format::payload(&record.value, PREVIEW_BYTES)) }
+                }
             }
             td.number { (format::bytes(record.value.len() as f64)) }
         }

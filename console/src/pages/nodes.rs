@@ -17,7 +17,11 @@ pub async fn list(visit: Visit) -> Result<Page, Refusal> {
     let (servers, observers): (Vec<_>, Vec<_>) = listed.nodes.iter().partition(|node| node.role == DATA_NODE);
     let domains = visit.console.config.fault_domains.borrow().clone();
     let common = |node: &NodeDescription| {
-        html! { td { strong { (node.name) } } td { (state_badge(node)) } td { code { (node.address) } } td { (node.version) } }
+        html! {
+            td { strong { (node.name) } } td { (state_badge(node)) } td { code { (node.address) } } td {
+                (node.version)
+            }
+        }
     };
     let servers = servers.into_iter().map(|node| {
         html! {
@@ -90,7 +94,9 @@ pub async fn clients(visit: Visit) -> Result<Page, Refusal> {
     let headings = ["Version", "#Protocol", "#Clients", "Some of their IDs"];
     let content = html! {
         (widgets::card("Clients by version", &widgets::table(&headings, rows, "No client is connected.")))
-        p.muted { "These clients watch the routes at an observer. Kafka clients connect only to data nodes, and are not listed." }
+        p.muted {
+            "These clients watch the routes at an observer. Kafka clients do not, so they are not listed."
+        }
     };
     Ok(Page::new("Clients", content).live(3))
 }

@@ -10,7 +10,7 @@ use super::{groups, health, nodes};
 use crate::http::Visit;
 use crate::traffic::{Sample, Traffic};
 use crate::view::chart::{self, Series};
-use crate::view::format::{self, count, plural, NONE};
+use crate::view::format::{self, count, NONE};
 use crate::view::{widgets, Page};
 
 /// The number of groups on the overview.
@@ -30,7 +30,7 @@ pub async fn show(visit: Visit) -> Result<Page, Refusal> {
             (widgets::card("Nodes by fault domain", &fault_domains(&visit, &listed.nodes)))
             section.card {
                 h2 { "Groups that lag most" }
-                // Lag comes from the partitions' leaders. It is fetched apart, so that a failover cannot delay the rest.
+                // Lag comes from the partitions' leaders. Its own request keeps a failover from delaying the rest.
                 div #lag data-refresh-ms="3000" data-source="/lag" { (widgets::empty("Loading…")) }
             }
         }
@@ -117,7 +117,7 @@ fn fault_domains(visit: &Visit, all: &[NodeDescription]) -> Markup {
                         a.node href="/nodes" {
                             div { strong { (node.name) } (nodes::state_badge(node)) }
                             progress value=(node.leaders) max=(node.replicas.max(1)) aria-hidden="true" {}
-                            span.muted { "leads " (node.leaders) " of " (plural(node.replicas.into(), "replica")) }
+                            span.muted { "leads " (node.leaders) " of " (node.replicas) }
                         }
                     }
                 }

@@ -39,7 +39,9 @@ fn content(record: &ConsumerRecord) -> Markup {
         |bytes: Option<&[u8]>| bytes.map_or(format::NONE.to_owned(), |bytes| format::payload(bytes, FIELD_BYTES));
     let body = html! {
         div.body {
-            @if record.value_is_null { p.muted { "The value is null." } } @else { pre { (format::payload(&record.value, VALUE_BYTES)) } }
+            @if record.value_is_null { p.muted { "The value is null." } } @else {
+                pre { (format::payload(&record.value, VALUE_BYTES)) }
+            }
             dl.facts {
                 dt { "Size" } dd { (format::bytes(record.value.len() as f64)) }
                 dt { "Key" } dd { code { (field(record.key.as_deref())) } }
@@ -48,7 +50,9 @@ fn content(record: &ConsumerRecord) -> Markup {
                 @for (name, value) in record.headers.iter().take(HEADERS_MAX) {
                     dt { "Header" } dd { code { (field(Some(name.as_bytes()))) ": " (field(value.as_deref())) } }
                 }
-                @if record.headers.len() > HEADERS_MAX { dt { "Header" } dd { (record.headers.len() - HEADERS_MAX) " more" } }
+                @if record.headers.len() > HEADERS_MAX {
+                    dt { "Header" } dd { (record.headers.len() - HEADERS_MAX) " more" }
+                }
             }
         }
     };
@@ -66,7 +70,9 @@ fn trace(visit: &Visit, trace: &RecordTrace) -> Markup {
         }
         @for group in &trace.groups {
             h3 { "Group " a href={ "/groups/" (group.group) } { (group.group) } " " (state(group)) }
-            @if group.events.len() >= TRACE_EVENTS_MAX { p.muted { "Only the latest " (TRACE_EVENTS_MAX) " events are shown." } }
+            @if group.events.len() >= TRACE_EVENTS_MAX {
+                p.muted { "Only the latest " (TRACE_EVENTS_MAX) " events are shown." }
+            }
             ol.timeline { @for event in &group.events { (step(event.earliest_us, &describe(event))) } }
         }
         @if trace.groups.is_empty() { p.muted { "No consumer group is known to this partition." } }
@@ -77,7 +83,9 @@ fn trace(visit: &Visit, trace: &RecordTrace) -> Markup {
 }
 
 fn step(at_us: i64, what: &str) -> Markup {
-    html! { li { span.muted.nowrap { (format::time(at_us)) } span { (format::payload(what.as_bytes(), FIELD_BYTES)) } } }
+    html! {
+        li { span.muted.nowrap { (format::time(at_us)) } span { (format::payload(what.as_bytes(), FIELD_BYTES)) } }
+    }
 }
 
 fn state(group: &GroupTrace) -> Markup {

@@ -66,7 +66,9 @@ pub async fn preview(visit: Visit) -> Result<Page, Refusal> {
             ("Delivered again", count(redelivered)),
             ("Never delivered", count(skipped)),
         ]))
-        section.card { (widgets::table(&["Partition", "#Before", "#After", "#Delivered again", "#Never delivered"], rows, "")) }
+        section.card {
+            (widgets::table(&["Partition", "#Before", "#After", "#Delivered again", "#Never delivered"], rows, ""))
+        }
         (widgets::form_returning_to(&visit, &path, &format!("{path}/reset"), None, &fields))
     };
     Ok(Page::new("Preview of the reset", content).below("Groups", "/groups").below(group, path))

@@ -3,7 +3,7 @@
 use maud::{html, Markup};
 
 const WIDTH: f64 = 480.0;
-const HEIGHT: f64 = 132.0;
+const HEIGHT: f64 = 176.0;
 /// The plot's edges. The labels are outside them.
 const LEFT: f64 = 52.0;
 const TOP: f64 = 8.0;
@@ -28,7 +28,9 @@ pub fn lines(description: &str, series: &[Series], least_top: f64, label: fn(f64
         svg.chart viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } role="img" aria-label=(description) {
             @for value in [0.0, top / 2.0, top] {
                 line.grid x1=(LEFT) x2=(WIDTH) y1=(y(value)) y2=(y(value)) {}
-                text x=(LEFT - 8.0) y=(y(value) + 4.0) text-anchor="end" { (label(value)) }
+                text x=(LEFT - 8.0) y=(y(value) + 4.0) text-anchor="end" {
+                    @if value == 0.0 { "0" } @else { (label(value)) }
+                }
             }
             text x=(LEFT) y=(HEIGHT - 3.0) { (minutes) " min ago" }
             text x=(WIDTH) y=(HEIGHT - 3.0) text-anchor="end" { "now" }

@@ -2,7 +2,7 @@
 
 mod audit;
 mod clients;
-mod fixture;
+pub mod fixture;
 mod rpcs;
 mod setup;
 mod tls;
