@@ -37,7 +37,7 @@ pub fn batch(codec: Codec, sequence: u64, key: &'static str) -> Bytes {
         key: Some("account".into()),
         idempotency_key: Some(key.into()),
         key_created_at: NOW,
-        headers: vec![v1::Header { name: "type".into(), value: "payment".into() }],
+        headers: vec![v1::Header { name: "type".into(), value: "payment".into(), is_null: false }],
         value: "compressible ".repeat(5).into(),
         ..Record::default()
     };
@@ -125,6 +125,7 @@ pub fn permit(epoch: u64, kind: PermitKind) -> Permit {
 
 fn register(node: u64) -> CommandKind {
     CommandKind::Register(Box::new(Hello {
+        kafka_address: String::new(),
         cluster: ClusterId(7),
         node: NodeId(node),
         name: format!("n{node}"),
@@ -156,7 +157,10 @@ fn change_group(change: GroupChange) -> CommandKind {
 pub fn setup_commands() -> Vec<DirectoryCommand> {
     let lease = Lease { replica: ReplicaId(1), term: Term(2), epoch: PermitEpoch(1), incarnation: Incarnation(1) };
     let (name, principal, revoke_timeout) = ("member".into(), "app".into(), Duration::from_secs(30));
-    let join = vec![(MemberId(1), Member { name, principal, topic: TOPIC, joined_at: NOW, revoke_timeout })];
+    let join = vec![(
+        MemberId(1),
+        Member { name, principal, topic: TOPIC, joined_at: NOW, revoke_timeout, kafka_coordinator: None },
+    )];
     let verifier = |length| {
         let key = Bytes::from(vec![1; length]);
         ScramVerifier { iterations: 4_096, salt: key.slice(..16), stored_key: key.clone(), server_key: key }
@@ -169,6 +173,7 @@ pub fn setup_commands() -> Vec<DirectoryCommand> {
         register(3),
         register(4),
         CommandKind::CreateTopic {
+            partitioner: Default::default(),
             name: "default/topic".into(),
             topic: TOPIC,
             partitions: vec![[NodeId(1), NodeId(2), NodeId(3)]; 2],
