@@ -1,4 +1,4 @@
-{{/* Most of these take a dict: `root` is the top-level context, `role` is "observer" or "node", and `id` counts from 1. */}}
+{{/* Most take a dict: `root` is the top-level context, `role` is "observer" or "node", and `id` counts from 1. */}}
 
 {{- define "quorate.name" -}}
 {{ .root.Release.Name }}-{{ .role }}
