@@ -40,6 +40,7 @@ fn creation_form(visit: &Visit) -> Markup {
         label { "Partitions" input name="partitions" type="number" min="1" value="3" required; }
         label { "Keep records" (widgets::select("days", &ages, "")) }
         label { "Partitioner" (widgets::select("partitioner", &partitioners, "xxh3")) }
+        label { "Idempotency keys per partition" input name="keys" type="number" placeholder="1000000"; }
         button.primary { "Create" }
     };
     widgets::form(visit, "/topics", None, &fields)
@@ -48,7 +49,7 @@ fn creation_form(visit: &Visit) -> Markup {
 pub async fn create(visit: Visit) -> Result<String, Refusal> {
     let (params, admin) = (&visit.params, visit.client().admin());
     let age = params.optional_number::<u16>("days")?.map(|days| Duration::from_secs(u64::from(days) * 86_400));
-    let retention = Retention { age, ..Retention::default() };
+    let retention = Retention { age, keys: params.optional_number("keys")?, ..Retention::default() };
     let partitioner = if params.text("partitioner") == "murmur2" { Partitioner::Murmur2 } else { Partitioner::Xxh3 };
     let (name, partitions) = (params.text("name").trim(), params.number("partitions")?);
     let topic = admin.create_topic_with_partitioner(name, partitions, retention, partitioner).await?;
