@@ -54,6 +54,8 @@ fn the_folders_of_cluster_init_start_a_secure_cluster() {
         for id in 1..=3 {
             let (from, to) = (ports.node(id).port() + 1_791, ports.node_kafka(id).port());
             settings = settings.replace(&format!(":{from}\""), &format!(":{to}\""));
+            let (from, to) = (ports.observer(id).port() + 1_000, ports.observer_console(id).port());
+            settings = settings.replace(&format!(":{from}\""), &format!(":{to}\""));
             for (client, peer, metrics) in [
                 (ports.node(id), ports.node_peer(id), ports.node_metrics(id)),
                 (ports.observer(id), ports.observer_peer(id), ports.observer_metrics(id)),
