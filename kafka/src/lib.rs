@@ -23,6 +23,7 @@ mod fetch;
 mod groups;
 mod list_offsets;
 mod metadata;
+mod metric_help;
 mod produce;
 mod wire;
 
@@ -49,6 +50,7 @@ const CONCURRENT_PARTS: usize = 32;
 
 /// Serves Kafka clients on the current tokio runtime, until the node closes. Returns at once.
 pub fn serve(KafkaListener { mut incoming, broker, config, tls }: KafkaListener) {
+    quorate_host::telemetry::describe(metric_help::METRICS);
     let cluster = Cluster::start(&config, tls);
     let initial_delay = Duration::from_millis(config.kafka_initial_rebalance_delay_ms);
     let coordinator = Coordinator::start(Arc::clone(&cluster), initial_delay);

@@ -58,7 +58,7 @@ fn a_duplicate_node_id_is_reported_and_displaces_no_process() {
     for id in [4, 5] {
         let name = format!("node-{id}");
         let mut config = original.replace("/node-2", &format!("/{name}"));
-        for address in [PortLayout::node, PortLayout::node_peer, PortLayout::node_metrics] {
+        for address in [PortLayout::node, PortLayout::node_peer, PortLayout::node_metrics, PortLayout::node_kafka] {
             config = config.replace(&address(ports, 2).to_string(), &address(ports, id).to_string());
         }
         std::fs::write(cluster.files().config(&name), config).expect("writable");
