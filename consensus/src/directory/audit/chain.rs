@@ -67,6 +67,11 @@ impl Chain {
         self.records.range(self.records.partition_point(|record| record.id <= id)..).map(Arc::as_ref)
     }
 
+    /// All retained records, even if an edit has left their IDs out of order.
+    pub(super) fn all(&self) -> impl Iterator<Item = &AuditRecord> {
+        self.records.iter().map(Arc::as_ref)
+    }
+
     /// The newest record.
     #[must_use]
     pub fn last(&self) -> Option<&AuditRecord> {

@@ -39,7 +39,7 @@ impl AuditLog {
 
     /// The retained records of both chains.
     pub fn records(&self) -> impl Iterator<Item = &AuditRecord> {
-        self.admin.after(0).chain(self.denials.after(0))
+        self.admin.all().chain(self.denials.all())
     }
 
     fn chain_mut(&mut self, chain: AuditChain) -> &mut Chain {

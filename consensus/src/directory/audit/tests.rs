@@ -56,3 +56,9 @@ fn a_rebuild_continues_both_chains_after_a_recorded_gap() {
     assert_eq!(ids(&log, AuditChain::Denials), [100, 1_000_000_000, 1_000_000_001]);
     assert_eq!(log.admin.last().unwrap().subject, "after record 100");
 }
+
+#[test]
+fn the_next_snapshot_keeps_records_whose_ids_were_edited() {
+    let edited = [1, 0].map(|id| AuditRecord { id, ..record(AuditChain::Admin, 1, 0) });
+    assert!(AuditLog::restore(edited.to_vec()).records().eq(&edited));
+}
