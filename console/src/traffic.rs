@@ -1,7 +1,7 @@
 //! Samples the cluster's throughput and acknowledgement latency from the data nodes' metrics.
 //!
 //! The console has no credentials of its own. It samples with those of the user who last opened the overview, and stops
-//! when nobody looks.
+//! while no page is open.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, Weak};

@@ -6,7 +6,7 @@ use std::process::Command;
 use quorate_chaos::cluster::{Cluster, LaunchOptions};
 use quorate_client::{LogTime, Partitioner, Record, Retention, StartAt};
 
-use crate::common::{binary, cluster, runtime, CommandOutput};
+use crate::common::{binary, cluster, cluster_with_config, runtime, CommandOutput};
 
 /// Runs `kafka/clients/run.py` with these arguments for pytest.
 fn run_clients(cluster: &Cluster, args: &[&str]) {
@@ -37,6 +37,12 @@ fn confluent_kafka_consumes_in_groups() {
 #[test]
 fn confluent_kafka_loses_and_repeats_nothing_when_nodes_are_killed() {
     run_clients(&cluster(), &["test_faults.py"]);
+}
+
+#[test]
+fn the_quota_and_the_advertised_address_apply_to_kafka_clients() {
+    let settings = "principal_bytes_per_second = 100000\nkafka_advertise = \"kafka.example:19092\"";
+    run_clients(&cluster_with_config(settings), &["test_settings.py"]);
 }
 
 fn secure_cluster() -> Cluster {

@@ -314,7 +314,7 @@ impl Session {
             State::Joining if grants.len() == self.partitions => {
                 drop(self.state.send_replace(State::Held(grants.into())))
             }
-            // Somebody else may have moved the offsets in between.
+            // Another coordinator or a reset may have moved the offsets in between.
             State::Held(held) if *held != *grants => {
                 let what = "the coordinator has lost its grants";
                 return Err(Refusal::new(Reason::StaleMember, what, &self.identity.group, "join again"));
