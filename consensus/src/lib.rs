@@ -6,7 +6,7 @@
 //! ```text
 //!   observer::ObserverCore            node::NodeCore
 //!    ├ directory (state machine)       ├ observer session, leases
-//!    ├ arbiter (permits)               └ node::PartitionReplica, one per hosted replica
+//!    ├ arbiter (permits), balance      └ node::PartitionReplica, one per hosted replica
 //!    ├ lease (grants)                      ├ publish pipeline (admission, batching, responses)
 //!    └ replica::Replica (self-electing)    ├ partition (state machine)
 //!                                          └ replica::Replica (governed: vote gate, fence)
@@ -15,6 +15,7 @@
 //! The shell reads `now` *after* it has dequeued the event, and again for every event (protocol V2).
 
 pub mod arbiter;
+pub mod balance;
 pub mod directory;
 pub mod effect;
 pub mod envelope;

@@ -85,6 +85,8 @@ pub enum Rule {
     DeathPerLock,
     /// M1: any leader of a joint membership leaves it, even if an earlier leader entered it.
     LeaveJoint,
+    /// M6: a node is forgotten only when it has no replica left.
+    ForgetOnlyEmpty,
     /// M5: a rebuilt directory's counters exceed everything that the lost one may have issued.
     RebuildRaisesCounters,
     /// B6: a replica with damaged records is quarantined.

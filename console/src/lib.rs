@@ -17,7 +17,6 @@ mod pages;
 mod traffic;
 mod view;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,7 +25,6 @@ use std::time::Duration;
 use quorate_client::{Client, ClusterId, ConnectError, NodeId, SecurityConfig, TlsConnector, TlsError};
 use quorate_host::listen::{self, ListenError, Purpose};
 use quorate_host::tls::NodeTls;
-use tokio::sync::watch;
 
 use auth::{LoginThrottle, Sessions};
 use traffic::Traffic;
@@ -53,8 +51,6 @@ pub struct ConsoleConfig {
     pub tls: Option<(NodeTls, PathBuf)>,
     /// The report library of the chaos job.
     pub drill_reports: Option<PathBuf>,
-    /// The fault domain of each data node.
-    pub fault_domains: watch::Receiver<BTreeMap<NodeId, String>>,
 }
 
 /// The console could not start.

@@ -12,13 +12,20 @@ pub struct CopyThrottle {
     bytes_copied: AtomicU64,
     /// Combined limit of all transfers, in bytes per second.
     rate: AtomicU64,
+    /// Limit of each transfer, in bytes per second. It protects publish latency (protocol M2).
+    transfer_rate: AtomicU64,
     /// The time at which the bytes sent so far will have been paid for at that rate.
     next_free: Mutex<Instant>,
 }
 
 impl Default for CopyThrottle {
     fn default() -> Self {
-        Self { bytes_copied: AtomicU64::new(0), rate: AtomicU64::new(u64::MAX), next_free: Mutex::new(Instant::now()) }
+        Self {
+            bytes_copied: AtomicU64::new(0),
+            rate: AtomicU64::new(u64::MAX),
+            transfer_rate: AtomicU64::new(u64::MAX),
+            next_free: Mutex::new(Instant::now()),
+        }
     }
 }
 
@@ -34,15 +41,19 @@ impl CopyThrottle {
         self.rate.store(bytes_per_second.max(1), Ordering::Relaxed);
     }
 
+    /// Sets the limit of each transfer, including those in progress.
+    pub fn set_transfer_rate(&self, bytes_per_second: u64) {
+        self.transfer_rate.store(bytes_per_second, Ordering::Relaxed);
+    }
+
     /// Accounts for `bytes` that one transfer sends now, and returns how long it must wait before sending more.
-    /// `max_rate` is that transfer's own limit, in bytes per second.
-    pub fn reserve(&self, bytes: u64, max_rate: u64) -> Duration {
+    pub fn reserve(&self, bytes: u64) -> Duration {
         self.bytes_copied.fetch_add(bytes, Ordering::Relaxed);
         let time_at = |rate: u64| Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
         let now = Instant::now();
         let mut paid = self.next_free.lock().unwrap_or_else(PoisonError::into_inner);
         *paid = (*paid).max(now) + time_at(self.rate.load(Ordering::Relaxed));
-        time_at(max_rate).max(*paid - now)
+        time_at(self.transfer_rate.load(Ordering::Relaxed)).max(*paid - now)
     }
 }
 
@@ -53,7 +64,8 @@ mod tests {
     #[test]
     fn the_lower_of_the_shared_and_per_transfer_limits_applies() {
         let throttle = CopyThrottle::default();
-        let spend = |bytes| throttle.reserve(bytes, 1_000).as_secs_f64().round();
+        throttle.set_transfer_rate(1_000);
+        let spend = |bytes| throttle.reserve(bytes).as_secs_f64().round();
         assert_eq!(spend(10_000), 10.0);
         assert_eq!(spend(10_000), 10.0, "the per-transfer limit is not shared");
         throttle.set_rate(100);

@@ -10,6 +10,7 @@
 //! - [`data_dir`]: the exclusive lock, identity and incarnation of a node (B1).
 //! - [`copy_throttle`]: the rate limit for snapshot transfers.
 //! - [`file_deleter`]: deletes large files without stalling flushes.
+//! - [`memory`]: the memory of the host or the container.
 //! - [`space`]: free disk space and the ballast file (B5).
 //! - [`thread_io`], [`write_back`]: wrappers of Linux I/O calls.
 //! - [`config`], [`telemetry`], [`signals`]: process start-up.
@@ -20,6 +21,7 @@ pub mod copy_throttle;
 pub mod data_dir;
 pub mod event_loop;
 pub mod file_deleter;
+pub mod memory;
 pub mod net;
 pub mod security;
 pub mod signals;

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_consensus::observer::Balancing;
 use quorate_consensus::space::DiskThresholds;
 use quorate_consensus::timing::Timing;
 use quorate_host::config::{LoadedTls, TlsSettings};
@@ -93,6 +94,10 @@ pub struct ObserverConfig {
     pub disk_ballast_bytes: u64,
     /// The maximum number of clients that watch routes. Further ones are refused with `BUSY`.
     pub max_route_watchers: usize,
+    /// Leaders are evened out once they have been uneven for this long. 0 = never.
+    pub leader_balance_delay_s: u64,
+    /// The number of replicas that a rebalance or a removal of nodes copies at once.
+    pub max_concurrent_moves: u64,
     /// The maximum duration of a shutdown.
     pub shutdown_timeout_ms: u64,
     /// The grace period during which a deleted topic keeps its data and can be restored.
@@ -129,6 +134,8 @@ impl Default for ObserverConfig {
             disk_hard_inodes: thresholds.hard_inodes,
             disk_ballast_bytes: thresholds.ballast_bytes,
             max_route_watchers: 10_000,
+            leader_balance_delay_s: Balancing::default().leader_delay.as_secs(),
+            max_concurrent_moves: Balancing::default().max_concurrent_moves,
             shutdown_timeout_ms: 5_000,
             deleted_topic_retention_s: quorate_proto::limits::DELETED_TOPIC_RETENTION.as_secs(),
             drill_wall_clock_file: None,
@@ -177,6 +184,9 @@ impl ObserverConfig {
         if self.listen.port() != 0 && self.listen == self.peer_listen {
             errors.push(format!("listen and peer_listen are both {}", self.listen));
         }
+        if self.max_concurrent_moves == 0 {
+            errors.push("max_concurrent_moves must be at least 1".to_owned());
+        }
         if self.snapshot_entries == 0 {
             errors.push("snapshot_entries must be at least 1".to_owned());
         }
@@ -194,6 +204,13 @@ impl ObserverConfig {
         } else {
             Err(ObserverError::Config(errors.join("; ")))
         }
+    }
+
+    /// The limits of rebalancing, unless cluster settings override them.
+    #[must_use]
+    pub fn balancing(&self) -> Balancing {
+        let leader_delay = Duration::from_secs(self.leader_balance_delay_s);
+        Balancing { leader_delay, max_concurrent_moves: self.max_concurrent_moves }
     }
 
     /// The principal of `initial_admin`, if it is valid and the cluster is secure.

@@ -22,4 +22,4 @@ pub mod services;
 
 pub use config::ObserverConfig;
 pub use error::ObserverError;
-pub use node::{run_observer, run_observer_with, ExitAction, Started};
+pub use node::{run_observer, ExitAction};

@@ -279,8 +279,10 @@ impl Watchers {
     /// whether any route changed.
     pub fn broadcast(&mut self, older: &RouteTable, newer: &RouteTable) -> bool {
         let changes = newer.changes_since(older);
+        // A delta cannot express the removal of a node.
+        let node_removed = older.nodes.keys().any(|node| !newer.nodes.contains_key(node));
         self.all.retain(|Watcher { filter, queue, .. }| {
-            let message = match filter.needs_full(older, newer) {
+            let message = match node_removed || filter.needs_full(older, newer) {
                 true => Some(newer.full(filter)),
                 false => changes.as_ref().map(|changes| newer.message(changes, filter)),
             };

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_observer::config::Member;
-use quorate_observer::{run_observer, ObserverConfig};
+use quorate_observer::{ExitAction, ObserverConfig, ObserverError};
 use quorate_proto::control::{ExitNotice, Heartbeat, Hello, LockProof, ReplicaReport, SessionDown, SessionUp};
 use quorate_proto::convert::exit_notice_to_wire;
 use quorate_proto::ids::{ClusterId, DiskId, Incarnation, LogIndex, NodeId, Term};
@@ -356,4 +356,8 @@ fn a_failed_start_reports_its_reason_in_one_line() {
     let mut unknown = config;
     unknown.node_id = 8;
     assert!(run_observer(unknown).expect_err("no member").to_string().contains("node_id 8"));
+}
+
+fn run_observer(value: ObserverConfig) -> Result<ExitAction, ObserverError> {
+    quorate_observer::run_observer(quorate_host::config::LoadedConfig { value, settings: Vec::new() }, |_| Ok(()))
 }

@@ -31,6 +31,7 @@ pub mod names;
 pub mod produced_record;
 pub mod reasons;
 pub mod refusal;
+pub mod settings;
 pub mod slot;
 #[cfg(feature = "grpc")]
 pub mod status;

@@ -17,7 +17,7 @@ use crate::checker::leadership::{
     fence_window, handoff_target, handoff_timeout, lease_renewals, leases, permits, single_leader,
 };
 use crate::checker::liveness::{availability, membership, slow_links};
-use crate::checker::observers::{admin_calls, directory_agreement};
+use crate::checker::observers::{admin_calls, directory_agreement, placement};
 use crate::checker::replication::{leader_completeness, offsets};
 use crate::plan::Mode;
 use crate::trace::TraceMode;
@@ -190,6 +190,7 @@ pub const MUTANTS: &[Mutant] = &[
         Mode::Groups,
         &[ownership::NAME],
     ),
+    mutant("a node is forgotten before it is empty (M6)", Rule::ForgetOnlyEmpty, Mode::Scaling, &[placement::NAME]),
 ];
 
 /// Known seeds for the mutants that survive many runs. The search starts there. A stale seed only makes it slower.

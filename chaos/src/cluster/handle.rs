@@ -83,6 +83,17 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// As [`Self::start`], with this many data nodes.
+    ///
+    /// # Errors
+    /// The cluster did not start.
+    pub fn start_with_nodes(binary: &Path, nodes: u64) -> Result<Self, Error> {
+        let mut cluster = Self::temporary(binary.into(), "never")?;
+        cluster.ports.ports.nodes = nodes;
+        cluster.restart()?;
+        Ok(cluster)
+    }
+
     /// As [`Self::start_with`], followed by [`Self::move_to_volumes`].
     ///
     /// # Errors
@@ -265,6 +276,7 @@ impl Cluster {
         command.arg("--port-base").arg(self.ports.ports.base.to_string());
         command.arg("--restart-observers").arg(self.restart_observers);
         command.arg("--wal-size").arg(&self.wal_size);
+        command.arg("--nodes").arg(self.ports.ports.nodes.to_string());
         command.args(self.secure.then_some("--secure"));
         if let Some(networks) = &self.networks {
             command.arg("--hosts").arg(networks.hosts());

@@ -10,8 +10,11 @@ use rustix::fs::{flock, FlockOperation};
 
 use crate::Error;
 
-/// The number of data nodes, and of observers, in a development cluster.
+/// The number of observers in a development cluster, and its default number of data nodes.
 pub const NODES: u64 = 3;
+
+/// The most data nodes that fit the block of ports.
+pub const MAX_NODES: u64 = 9;
 
 /// The default of `quorate dev --port-base`.
 pub const DEFAULT_BASE_PORT: u16 = 7300;
@@ -56,6 +59,8 @@ pub struct PortLayout {
     pub kafka: u16,
     /// The console port of observer 1. The other observers have the following ones.
     pub console: u16,
+    /// The number of data nodes.
+    pub nodes: u64,
 }
 
 impl Default for PortLayout {
@@ -74,6 +79,7 @@ impl PortLayout {
             kafka: if base == DEFAULT_BASE_PORT { DEFAULT_KAFKA_PORT } else { base.saturating_add(61) },
             // The observers use only the first three of their ten client ports.
             console: base.saturating_add(5),
+            nodes: NODES,
         }
     }
 
@@ -114,7 +120,7 @@ impl PortLayout {
     /// The value of `bootstrap.servers` for Kafka clients.
     #[must_use]
     pub fn bootstrap_servers(self) -> String {
-        (1..=NODES).map(|id| self.node_kafka(id).to_string()).collect::<Vec<_>>().join(",")
+        (1..=self.nodes).map(|id| self.node_kafka(id).to_string()).collect::<Vec<_>>().join(",")
     }
 
     /// An observer's address for clients and data nodes.
@@ -145,11 +151,13 @@ impl PortLayout {
     #[must_use]
     pub fn all(self) -> Vec<(SocketAddr, String)> {
         let mut all = Vec::new();
-        for id in 1..=NODES {
+        for id in 1..=self.nodes {
             all.push((self.node(id), format!("node-{id}")));
             all.push((self.node_peer(id), format!("node-{id}, peer port")));
             all.push((self.node_metrics(id), format!("node-{id}, metrics")));
             all.push((self.node_kafka(id), format!("node-{id}, Kafka port")));
+        }
+        for id in 1..=NODES {
             all.push((self.observer(id), format!("observer-{id}")));
             all.push((self.observer_peer(id), format!("observer-{id}, peer port")));
             all.push((self.observer_metrics(id), format!("observer-{id}, metrics")));
@@ -301,9 +309,9 @@ mod tests {
 
     #[test]
     fn all_ports_differ_and_lie_within_the_block() {
-        let ports = PortLayout::new(20_000, Hosts::Loopback);
+        let ports = PortLayout { nodes: MAX_NODES, ..PortLayout::new(20_000, Hosts::Loopback) };
         let all: BTreeSet<u16> = ports.all().iter().map(|(address, _)| address.port()).collect();
-        assert_eq!(all.len(), 24);
+        assert_eq!(all.len(), 48);
         assert!(all.iter().all(|port| (20_000..20_000 + PORT_COUNT).contains(port)));
     }
 

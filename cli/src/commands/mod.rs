@@ -29,6 +29,7 @@ mod profile;
 #[cfg(test)]
 mod reference;
 mod replica;
+mod scaling;
 pub mod server;
 mod slo;
 mod task;
@@ -154,7 +155,7 @@ enum Command {
     Chaos(chaos::args::ChaosArgs),
     /// Benchmark a cluster, and audit every record
     Bench(bench::args::BenchArgs),
-    /// Show and check the configuration of a data node or an observer
+    /// Read and change cluster settings, and check configuration files
     #[command(subcommand)]
     Config(config::ConfigCommand),
     /// Print a shell completion script
@@ -186,7 +187,7 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
             command,
             Command::Dev(_)
                 | Command::Cluster(cluster::ClusterCommand::Init(_))
-                | Command::Config(_)
+                | Command::Config(config::ConfigCommand::Show(_) | config::ConfigCommand::Lint(_))
                 | Command::Completion { .. }
         )
     {
@@ -235,7 +236,7 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
         Command::Debug(command) => block_on(debug::run(command, global, output)),
         Command::Chaos(args) => chaos::run(args, global, output),
         Command::Bench(args) => block_on(bench::run(args, global, output)),
-        Command::Config(command) => config::run(&command, output),
+        Command::Config(command) => config::run(&command, global, output),
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "quorate", &mut script);

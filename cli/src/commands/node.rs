@@ -1,4 +1,4 @@
-//! `quorate node`: lists nodes, and drains data nodes.
+//! `quorate node`: lists nodes, and drains and removes data nodes.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -35,24 +35,31 @@ pub enum NodeCommand {
         /// Name or ID of the data node
         node: String,
     },
+    /// Move all replicas off data nodes, then forget the nodes
+    Remove(super::scaling::RemoveArgs),
 }
 
 pub async fn run(command: NodeCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let admin = client(global).await?.admin();
+    let admin = async || Ok::<_, CliError>(client(global).await?.admin());
     match command {
-        NodeCommand::List => {}
-        NodeCommand::Drain { node, within: limit } => return drain(&admin, &node, limit, global, output).await,
-        NodeCommand::Undrain { node } => {
-            let call = async { Ok(admin.drain_node(&node, false).await?) };
-            let after = with_timeout(global, "node undrain", call).await?;
-            if output.json {
-                output.json(&json!({ "schema": "quorate.node.v1", "node": to_json(&after) }));
-            } else {
-                output.line(&format!("{} is undrained and can lead partitions again", after.name));
-            }
-            return Ok(Exit::Ok.into());
-        }
+        NodeCommand::List => list(&admin().await?, global, output).await,
+        NodeCommand::Drain { node, within } => drain(&admin().await?, &node, within, global, output).await,
+        NodeCommand::Undrain { node } => undrain(&admin().await?, &node, global, output).await,
+        NodeCommand::Remove(args) => super::scaling::remove(&args, global, output).await,
     }
+}
+
+async fn undrain(admin: &Admin, node: &str, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    let after = with_timeout(global, "node undrain", async { Ok(admin.drain_node(node, false).await?) }).await?;
+    if output.json {
+        output.json(&json!({ "schema": "quorate.node.v1", "node": to_json(&after) }));
+    } else {
+        output.line(&format!("{} is undrained and can lead partitions again", after.name));
+    }
+    Ok(Exit::Ok.into())
+}
+
+async fn list(admin: &Admin, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let list = with_timeout(global, "node list", async { Ok(admin.list_nodes().await?) }).await?;
     if output.json {
         let nodes: Vec<Value> = list.nodes.iter().map(to_json).collect();
@@ -153,6 +160,7 @@ pub fn to_json(n: &NodeDescription) -> Value {
         "id": n.id,
         "role": n.role,
         "address": n.address,
+        "fault_domain": n.fault_domain,
         "pid": n.pid,
         "incarnation": n.incarnation,
         "health": n.health,

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use quorate_console::{ConsoleConfig, ConsoleError};
 use quorate_host::config::{load as load_layers, ConfigError, LoadedConfig};
-use quorate_observer::{run_observer_with, ExitAction, ObserverConfig, ObserverError, Started};
+use quorate_observer::{run_observer, ExitAction, ObserverConfig, ObserverError};
 
 use serde_json::json;
 
@@ -56,8 +56,9 @@ Follow docs/runbooks/observers-rebuild.md.")]
 }
 
 pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
-    let config = effective(args.config.as_deref(), &flags(&args.set)?).map_err(config_error)?.value;
-    match run_observer_with(config.clone(), |started| start_console(config, started)) {
+    let loaded = effective(args.config.as_deref(), &flags(&args.set)?).map_err(config_error)?;
+    let config = loaded.value.clone();
+    match run_observer(loaded, |tls| start_console(config, tls)) {
         Ok(ExitAction::Stopped) => Ok(ExitCode::SUCCESS),
         Ok(ExitAction::Restart) => Err(restart_process()),
         Err(error) => {
@@ -68,7 +69,7 @@ pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
 }
 
 /// Starts the web console on its own thread, if it has a listen address.
-fn start_console(config: ObserverConfig, started: Started) -> Result<(), ObserverError> {
+fn start_console(config: ObserverConfig, tls: Option<quorate_host::tls::NodeTls>) -> Result<(), ObserverError> {
     let Some(listen) = config.console_listen else { return Ok(()) };
     let console = ConsoleConfig {
         listen,
@@ -76,9 +77,8 @@ fn start_console(config: ObserverConfig, started: Started) -> Result<(), Observe
         node: config.node(),
         name: config.name,
         observers: config.observers.into_iter().map(|member| member.address).collect(),
-        tls: started.tls.zip(config.tls.ca_file),
+        tls: tls.zip(config.tls.ca_file),
         drill_reports: config.console_drill_reports,
-        fault_domains: started.fault_domains,
     };
     quorate_console::start(console).map_err(|error| match error {
         ConsoleError::Listen(error) => error.into(),

@@ -23,16 +23,23 @@ pub const OPTIONAL: &[&str] = &[
     "kafka_advertise",
     "metrics_listen",
     "log_file",
+    "memory_bytes",
+    "queued_request_max_bytes",
+    "unsent_response_max_bytes",
+    "tail_cache_bytes",
+    "catch_up_cache_bytes",
+    "storage_queue_bytes",
+    "node_keys_max",
 ];
 
 pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
     let flags = flags(&args.set)?;
-    let config = effective(args.config.as_deref(), &flags).map_err(config_error)?.value;
+    let config = effective(args.config.as_deref(), &flags).map_err(config_error)?;
     let result = if args.node_process {
         run_node(config, quorate_kafka::serve).map(|()| 0)
     } else {
         let child = child(args).map_err(|e| CliError::error(format!("cannot locate this binary: {e}")))?;
-        run_supervisor(&config, &child)
+        run_supervisor(&config.value, &child)
     };
     match result {
         Ok(status) => Ok(exit_code(status)),
@@ -64,7 +71,9 @@ fn child(args: &ProcessArgs) -> std::io::Result<ChildCommand> {
 
 /// The effective configuration from all layers.
 pub fn effective(file: Option<&Path>, flags: &[(String, String)]) -> Result<LoadedConfig<ServerConfig>, ConfigError> {
-    load_layers(&layers(file, flags, OPTIONAL).with_process_env())
+    let mut loaded: LoadedConfig<ServerConfig> = load_layers(&layers(file, flags, OPTIONAL).with_process_env())?;
+    loaded.value.memory().complete(&mut loaded.settings);
+    Ok(loaded)
 }
 
 /// Loads a file without the environment.

@@ -1,4 +1,4 @@
-//! `quorate task`: membership changes that are running or have finished.
+//! `quorate task`: rebalances, removals of nodes and membership changes that are running or have finished.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub enum TaskCommand {
         /// Task ID
         task: u64,
     },
-    /// Cancel a task whose new replica is still a learner
+    /// Cancel a rebalance, a removal, or a replacement whose new replica is still a learner
     Cancel {
         /// Task ID
         task: u64,
@@ -55,7 +55,7 @@ pub async fn run(command: TaskCommand, global: &GlobalArgs, output: &Output) -> 
                 let row = |t: &TaskDescription| {
                     vec![t.id.to_string(), t.subject.clone(), movement(t), state(t), format_timestamp(t.started_at_us)]
                 };
-                let header = ["task", "partition", "replica", "state", "started"];
+                let header = ["task", "subject", "change", "state", "started"];
                 output.table(&header, list.tasks.iter().map(row).collect(), &[0]);
             }
             Ok(Exit::Ok.into())
@@ -95,8 +95,14 @@ pub async fn wait(admin: &Admin, task: u64, global: &GlobalArgs, output: &Output
     }
 }
 
+fn is_replacement(t: &TaskDescription) -> bool {
+    t.kind == "replace_replica"
+}
+
 fn movement(t: &TaskDescription) -> String {
-    if t.from_node == t.to_node {
+    if !is_replacement(t) {
+        if t.kind == "rebalance" { "rebalance" } else { "remove" }.to_owned()
+    } else if t.from_node == t.to_node {
         format!("{} in place", t.to_node)
     } else {
         format!("{} -> {}", t.from_node, t.to_node)
@@ -109,6 +115,7 @@ fn state(t: &TaskDescription) -> String {
             format!("learning, {} MiB of snapshot received", t.snapshot_bytes.div_ceil(1 << 20))
         }
         ("learning", goal) if goal > 0 => format!("learning, {} of {goal}", t.replica_index),
+        ("running", _) => format!("{} of {} moved", t.moves_done, t.moves_planned),
         _ => t.state.clone(),
     }
 }
@@ -122,7 +129,11 @@ pub fn show(t: &TaskDescription, output: &Output) {
     }
     output.line(&format!("task {}: {}, {}, {}", t.id, t.subject, movement(t), state(t)));
     output.line(&format!("  reason     {}", t.reason));
-    output.line(&format!("  replicas   {} replaces {}", t.add_replica, t.remove_replica));
+    if is_replacement(t) {
+        output.line(&format!("  replicas   {} replaces {}", t.add_replica, t.remove_replica));
+    } else {
+        output.line(&format!("  replicas   {} moved, {} planned", t.moves_done, t.moves_planned));
+    }
     output.line(&format!("  started    {}", format_timestamp(t.started_at_us)));
     if t.ended_at_us != 0 {
         output.line(&format!("  ended      {}", format_timestamp(t.ended_at_us)));
@@ -149,6 +160,9 @@ pub fn to_json(t: &TaskDescription) -> Value {
         "replica_index": t.replica_index,
         "leader_index": t.leader_index,
         "snapshot_bytes": t.snapshot_bytes,
+        "parent": (t.parent != 0).then_some(t.parent),
+        "moves_done": t.moves_done,
+        "moves_planned": t.moves_planned,
         "waits_for": t.waits_for,
         "cancel_reason": t.cancel_reason,
         "started_at_us": t.started_at_us,

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_chaos::cluster::layout::{MAX_NODES, NODES};
 
 use crate::support::time::parse_duration;
 
@@ -19,10 +20,13 @@ pub struct DevArgs {
     /// Directory for all data and logs; created if it is missing
     #[arg(long, default_value = "quorate-data")]
     pub data: PathBuf,
+    /// Number of data nodes, 3 to 9; restart with more to try `quorate cluster rebalance`
+    #[arg(long, default_value_t = NODES, value_parser = clap::value_parser!(u64).range(NODES..=MAX_NODES))]
+    pub nodes: u64,
     /// First of the 70 ports that the cluster uses
     #[arg(long, default_value_t = quorate_chaos::cluster::layout::DEFAULT_BASE_PORT)]
     pub port_base: u16,
-    /// First of the three Kafka ports [default: 9092, or 61 above another --port-base]
+    /// Kafka port of the first data node [default: 9092, or 61 above another --port-base]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1_024..=65_000))]
     pub kafka_port: Option<u16>,
     /// First of the three ports of the web console [default: 5 above --port-base]

@@ -42,10 +42,11 @@ fn column(text: &str) -> String {
 
 fn diagram(setup: &Setup, state: &ClusterState, elapsed: Duration) -> Vec<String> {
     let ports = setup.ports;
-    let row = |cell: &dyn Fn(u64) -> String| {
-        let cells: Vec<String> = (1..=NODES).map(|id| column(&cell(id))).collect();
+    let row_from = |first: u64, cell: &dyn Fn(u64) -> String| {
+        let cells: Vec<String> = (first..=ports.nodes).take(NODES as usize).map(|id| column(&cell(id))).collect();
         format!("   {}", cells.concat().trim_end())
     };
+    let row = |cell: &dyn Fn(u64) -> String| row_from(1, cell);
     let observer_state = |id: u64| {
         let found = state.nodes.iter().find(|n| n.role == "observer" && n.id == id);
         let leads = found.is_some_and(|n| n.state == "leader");
@@ -60,10 +61,11 @@ fn diagram(setup: &Setup, state: &ClusterState, elapsed: Duration) -> Vec<String
             format!("leads {TOPIC}/{}", led.join(","))
         }
     };
-    vec![
+    let mut lines = vec![
         format!(
-            "Ready in {:.1} s: 3 observers, 3 data nodes, topic {TOPIC} with {PARTITIONS} partitions.",
-            elapsed.as_secs_f64()
+            "Ready in {:.1} s: 3 observers, {} data nodes, topic {TOPIC} with {PARTITIONS} partitions.",
+            elapsed.as_secs_f64(),
+            ports.nodes
         ),
         String::new(),
         row(&|id| format!("observer-{id}")),
@@ -71,16 +73,23 @@ fn diagram(setup: &Setup, state: &ClusterState, elapsed: Duration) -> Vec<String
         row(&|_| "    |".to_owned()),
         "   ----+-------------------+-------------------+--- heartbeats, leases, permits".to_owned(),
         row(&|_| "    |".to_owned()),
-        row(&|id| format!("node-{id}")),
-        row(&|id| ports.node(id).to_string()),
-        row(&|id| format!("Kafka port {}", ports.node_kafka(id).port())),
-        row(&led),
-        String::new(),
+    ];
+    for first in (1..=ports.nodes).step_by(NODES as usize) {
+        lines.extend([
+            row_from(first, &|id| format!("node-{id}")),
+            row_from(first, &|id| ports.node(id).to_string()),
+            row_from(first, &|id| format!("Kafka port {}", ports.node_kafka(id).port())),
+            row_from(first, &led),
+            String::new(),
+        ]);
+    }
+    lines.extend([
         format!("   * observer leader.   Data and logs: {}", setup.display_path.display()),
         String::new(),
         format!("   Web console: {}", setup.console()),
         String::new(),
-    ]
+    ]);
+    lines
 }
 
 fn commands(program: &str, setup: &Setup, state: &ClusterState) -> Vec<String> {

@@ -18,14 +18,12 @@ pub fn prepare(files: &FileLayout, ports: PortLayout, cluster: ClusterId) -> Res
     };
     let ca = CaFolder::new(authority, cluster, ports.observers());
     ca.write(&folder)?;
-    for id in 1..=NODES {
-        for (role, identity, address) in [
-            (Role::Node, Identity::node(cluster, NodeId(id)), ports.node(id)),
-            (Role::Observer, Identity::observer(cluster, NodeId(id)), ports.observer(id)),
-        ] {
-            let hosts = [address.ip().to_string(), "localhost".to_owned()];
-            ca.issue(&identity, &hosts, CERT_VALIDITY, &files.certificates(&role.name(id)))?;
-        }
+    let nodes = (1..=ports.nodes).map(|id| (Role::Node.name(id), Identity::node(cluster, NodeId(id)), ports.node(id)));
+    let observers =
+        (1..=NODES).map(|id| (Role::Observer.name(id), Identity::observer(cluster, NodeId(id)), ports.observer(id)));
+    for (name, identity, address) in nodes.chain(observers) {
+        let hosts = [address.ip().to_string(), "localhost".to_owned()];
+        ca.issue(&identity, &hosts, CERT_VALIDITY, &files.certificates(&name))?;
     }
     let admin = Identity::user(cluster, ADMIN).expect("the name is valid");
     ca.issue(&admin, &[], CERT_VALIDITY, &files.certificates(ADMIN))?;

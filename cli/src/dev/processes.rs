@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate_chaos::cluster::layout::NODES;
 use quorate_chaos::cluster::network::command_in_namespace;
 use quorate_chaos::cluster::process::ProcessId;
+use quorate_server::error::EXIT_REFUSED;
 use rustix::process::Signal;
 use tokio::process::Command;
 use tokio::sync::mpsc;
@@ -50,10 +51,9 @@ impl<'a> Processes<'a> {
         let (exit_tx, exits) = mpsc::unbounded_channel();
         let mut all =
             Self { setup, restart_observers, running: BTreeMap::new(), restart_at: BTreeMap::new(), exits, exit_tx };
-        for command in ["observer", "server"] {
-            for id in 1..=NODES {
-                let name = if command == "observer" { format!("observer-{id}") } else { format!("node-{id}") };
-                all.spawn(ProcessSpec { command, name })?;
+        for (command, role, count) in [("observer", "observer", NODES), ("server", "node", setup.ports.nodes)] {
+            for id in 1..=count {
+                all.spawn(ProcessSpec { command, name: format!("{role}-{id}") })?;
             }
         }
         Ok(all)
@@ -138,6 +138,14 @@ impl<'a> Processes<'a> {
     }
 
     fn on_exit(&mut self, process: ProcessSpec, status: ExitStatus, output: &Output) {
+        if process.command == "server" && status.code() == Some(EXIT_REFUSED) {
+            let log = self.setup.files.log(&process.name);
+            return output.note(&format!(
+                "{} was removed or refused, and has exited; see {}",
+                process.name,
+                log.display()
+            ));
+        }
         let after = if process.command == "observer" { self.restart_observers } else { Some(SUPERVISOR_RESTART_DELAY) };
         let command =
             format!("quorate {} --config {}", process.command, self.setup.files.config(&process.name).display());

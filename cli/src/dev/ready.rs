@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use quorate_chaos::cluster::layout::NODES;
 use quorate_client::{Client, Reason, Refusal};
 use quorate_proto::v1::{NodeDescription, TopicDescription};
 
@@ -30,13 +29,13 @@ pub async fn wait(setup: &Setup, output: &Output) -> Result<ClusterState, CliErr
     let builder = builder.security(setup.files.admin_security().map_err(|error| CliError::error(error.to_string()))?);
     let client = builder.connect_timeout(START_TIMEOUT).build().await?;
     let admin = client.admin();
-    progress.update("starting three data nodes");
+    progress.update("starting the data nodes");
     let nodes = loop {
         match admin.list_nodes().await {
             Ok(list) => {
                 let up = list.nodes.iter().filter(|node| node.role == "server" && node.health == "up").count() as u64;
-                progress.update(&format!("{up} of {NODES} data nodes are up"));
-                if up == NODES {
+                progress.update(&format!("{up} of {} data nodes are up", setup.ports.nodes));
+                if up >= setup.ports.nodes {
                     break list.nodes;
                 }
             }

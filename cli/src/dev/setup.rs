@@ -48,7 +48,7 @@ impl Setup {
         let hosts = if args.hosts.is_empty() { Hosts::Loopback } else { Hosts::Namespaces };
         let ports = PortLayout::new(args.port_base, hosts);
         let (kafka, console) = (args.kafka_port.unwrap_or(ports.kafka), args.console_port.unwrap_or(ports.console));
-        let ports = PortLayout { kafka, console, ..ports };
+        let ports = PortLayout { kafka, console, nodes: args.nodes, ..ports };
         check_ports(ports)?;
         if marker.is_some() && files.is_secure() != args.secure {
             let (was, fix) = if args.secure { ("without", "leave it out") } else { ("with", "add it") };
@@ -66,16 +66,16 @@ impl Setup {
             super::certificates::prepare(&files, ports, cluster)?;
         }
         write_orders(&files).map_err(|e| io("cannot write to", e))?;
+        let write = |name: String, text: String| {
+            let tls = if args.secure { provision::tls_table(&files.certificates(&name)) } else { String::new() };
+            fs::write(files.config(&name), text + &tls).map_err(|e| io("cannot write to", e))
+        };
+        for id in 1..=ports.nodes {
+            write(format!("node-{id}"), node_config(&files, ports, cluster, id, &args.wal_size))?;
+        }
+        let admin = if args.secure { format!("initial_admin = \"{}\"\n", provision::ADMIN) } else { String::new() };
         for id in 1..=NODES {
-            let write = |name: String, text: String| {
-                let tls = if args.secure { provision::tls_table(&files.certificates(&name)) } else { String::new() };
-                fs::write(files.config(&name), text + &tls)
-            };
-            let admin = if args.secure { format!("initial_admin = \"{}\"\n", provision::ADMIN) } else { String::new() };
-            write(format!("node-{id}"), node_config(&files, ports, cluster, id, &args.wal_size))
-                .map_err(|e| io("cannot write to", e))?;
-            write(format!("observer-{id}"), observer_config(&files, ports, cluster, id) + &admin)
-                .map_err(|e| io("cannot write to", e))?;
+            write(format!("observer-{id}"), observer_config(&files, ports, cluster, id) + &admin)?;
         }
         let parent_pipe = ParentPipe::new().map_err(|e| CliError::error(format!("cannot create a pipe: {e}")))?;
         let binary = std::env::current_exe().map_err(|e| CliError::error(format!("cannot locate this binary: {e}")))?;
@@ -186,7 +186,7 @@ fn check_ports(ports: PortLayout) -> Result<(), CliError> {
             return Ok(());
         };
         if started.elapsed() > PORT_RELEASE_TIMEOUT {
-            let flag = if (1..=NODES).any(|id| ports.node_kafka(id) == address) {
+            let flag = if (1..=ports.nodes).any(|id| ports.node_kafka(id) == address) {
                 "--kafka-port"
             } else if (1..=NODES).any(|id| ports.observer_console(id) == address) {
                 "--console-port"
@@ -215,6 +215,9 @@ const DISK_THRESHOLDS: &str =
     "disk_soft_bytes = 134217728\ndisk_hard_bytes = 67108864\ndisk_ballast_bytes = 16777216\n\
                      disk_soft_inodes = 2000\ndisk_hard_inodes = 500\n";
 
+/// The nodes share one machine, so their budgets do not follow its memory. They use far less than this.
+const NODE_MEMORY_BYTES: u64 = 8 << 30;
+
 fn quoted(path: &Path) -> String {
     // TOML basic strings escape as JSON does.
     serde_json::to_string(&path.to_string_lossy()).expect("a string is JSON")
@@ -236,7 +239,7 @@ fn node_config(files: &FileLayout, ports: PortLayout, cluster: ClusterId, id: u6
     format!(
         "{HEADER}cluster_id = \"{cluster}\"\nnode_id = {id}\nname = \"{name}\"\nfault_domain = \"{name}\"\n\
          data_dir = {}\nwal_size = \"{wal_size}\"\nlisten = \"{}\"\npeer_listen = \"{}\"\nmetrics_listen = \"{}\"\n\
-         kafka_listen = \"{}\"\nkafka_initial_rebalance_delay_ms = 0\n\
+         kafka_listen = \"{}\"\nkafka_initial_rebalance_delay_ms = 0\nmemory_bytes = {NODE_MEMORY_BYTES}\n\
          log_file = {}\n{}{DISK_THRESHOLDS}observers = [\n{}]\n",
         quoted(&files.data(&name)),
         ports.node(id),
@@ -282,6 +285,7 @@ mod tests {
     fn args(data: &Path, base: u16) -> DevArgs {
         DevArgs {
             data: data.to_path_buf(),
+            nodes: NODES,
             port_base: base,
             kafka_port: None,
             console_port: None,

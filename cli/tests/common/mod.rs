@@ -2,6 +2,7 @@
 
 #![allow(dead_code)]
 
+pub mod audited_load;
 pub mod group;
 
 use std::path::{Path, PathBuf};

@@ -163,7 +163,9 @@ pub fn next_step(
         ChangePhase::Learn if learner_lost => ChangeStep::Cancel("the new replica is lost"),
         ChangePhase::Learn | ChangePhase::Promote if leader.replica == change.remove => {
             let others = partition.replicas.iter().filter(|(replica, _)| *replica != change.remove);
-            ChangeStep::HandOff(others.map(|(_, node)| *node).collect())
+            let mut nodes: Vec<NodeId> = others.map(|(_, node)| *node).collect();
+            nodes.sort_by_key(|node| inputs.directory.scaling().is_leaving(*node));
+            ChangeStep::HandOff(nodes)
         }
         ChangePhase::Learn if !report.learners.contains(&change.add) => {
             ChangeStep::Wait("the leader to add the learner")

@@ -479,7 +479,8 @@ impl ClusterView {
         now.into_iter().chain(view.earlier_flushed.get(&group).copied()).filter(|known| known.replica == replica).max()
     }
 
-    /// Nodes that may get new replicas: live, connected, not draining, and with a healthy disk that has space.
+    /// Nodes that may get new replicas: live, connected, neither shutting down nor leaving, and with a healthy disk
+    /// that has space.
     pub fn placement_candidates<'a>(
         &'a self,
         directory: &'a Directory,
@@ -490,7 +491,7 @@ impl ClusterView {
             let view = self.nodes.get(id).filter(|v| v.incarnation == node.incarnation())?;
             let disk = view.disk_healthy(timing) && view.disk_space == DiskSpace::Sufficient;
             let ready = node.is_live() && view.session.is_some() && disk && !view.draining;
-            (ready && !self.is_suspect(*id, now)).then_some(*id)
+            (ready && !self.is_suspect(*id, now) && !directory.scaling().is_leaving(*id)).then_some(*id)
         })
     }
 

@@ -53,6 +53,10 @@ pub enum Applied {
     ChangeAdvanced,
     /// A membership change ended.
     ChangeFinished(TaskId),
+    /// A rebalance or a removal of nodes began or ended.
+    ScalingChanged,
+    /// A cluster setting changed.
+    SettingChanged,
     /// A drain or a pin was set or removed.
     LeaderPlacementChanged,
     /// A topic was altered, deleted or restored, or its grace period advanced.
@@ -117,6 +121,8 @@ impl Directory {
             CommandKind::Failover(failover) => Ok(self.record_failover(*failover)),
             CommandKind::SetDraining { node, draining } => Ok(self.set_draining(node, draining)),
             CommandKind::SetPin { group, node } => self.set_pin(group, node),
+            CommandKind::Scaling(command) => self.scaling_command::<P>(at, operation, command),
+            CommandKind::SetConfig { key, value } => Ok(self.set_config(operation, key, value)),
             CommandKind::Access(change) => self.change_access(operation, &change),
             CommandKind::Audit(records) => {
                 records.into_iter().for_each(|record| self.audit.append(record));
@@ -127,7 +133,7 @@ impl Directory {
             CommandKind::BreakGlass { permit } => self.break_glass(at, permit),
             CommandKind::Rebuild { snapshot: state } => self.rebuild(at, &state),
             CommandKind::BeginChange { group, remove, node, reason } => {
-                self.begin_change(at, group, remove, node, reason)
+                self.begin_change(at, group, (remove, node), reason, None)
             }
             CommandKind::AdvanceChange { group, task, phase, reason: why } => {
                 Ok(self.advance_change(group, task, phase, why))
@@ -177,6 +183,19 @@ impl Directory {
         {
             let what = format!("this data directory belongs to {}", other.registration.node);
             return refuse(Reason::RefusedUnsafe, what, "start the node with its own data directory");
+        }
+        let earlier = self.scaling.last_removal(hello.node).filter(|_| !self.nodes.contains_key(&hello.node));
+        if self.scaling.was_removed(hello.disk) || earlier.is_some() && !hello.fresh {
+            let what = "this node was removed from the cluster".to_owned();
+            return refuse(
+                Reason::RefusedUnsafe,
+                what,
+                "to add it again, start it with empty data and WAL directories",
+            );
+        }
+        if let Some(earlier) = earlier.filter(|earlier| hello.incarnation <= earlier.incarnation) {
+            let what = format!("the removed node with this ID had incarnation {}", earlier.incarnation.get());
+            return refuse(Reason::StaleIncarnation, what, "restart the process to give it a new incarnation");
         }
         let Some(node) = self.nodes.get(&hello.node) else { return Ok(()) };
         let known = &node.registration;
@@ -335,7 +354,16 @@ impl Directory {
         Ok(())
     }
 
-    /// Assigns the next ID to an audit record and stores it.
+    fn set_config(&mut self, operation: OperationId, key: String, value: Option<String>) -> Applied {
+        // A late retry must not undo a newer change.
+        if self.operations.contains(operation) || !self.settings.set(key, value) {
+            return Applied::Unchanged;
+        }
+        // The nodes read the settings from their copy of the directory, which is sent when the topology changes.
+        self.bump_topology();
+        Applied::SettingChanged
+    }
+
     fn finalize(&mut self, level: FeatureLevel) -> Applied {
         if level <= self.feature_level {
             return Applied::Unchanged;

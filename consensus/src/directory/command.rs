@@ -16,7 +16,7 @@ use quorate_proto::v1::{AuditRecord, Failover};
 
 use super::schema::{required_field, CommandError, MAX_SUPPORTED_LEVEL, SCHEMA};
 use super::topic_command::TopicCommand;
-use super::{Directory, GroupCommand};
+use super::{Directory, GroupCommand, ScalingCommand};
 
 /// The number of replicas of a partition.
 pub const REPLICATION_FACTOR: usize = 3;
@@ -161,6 +161,15 @@ pub enum CommandKind {
         /// The reason for a cancellation; otherwise empty.
         reason: String,
     },
+    /// A step of a rebalance or of a removal of nodes (protocol M6).
+    Scaling(ScalingCommand),
+    /// Changes a cluster setting.
+    SetConfig {
+        /// One of [`quorate_proto::settings::keys`].
+        key: String,
+        /// The checked value. `None` removes the setting.
+        value: Option<String>,
+    },
     /// Changes the access policy (protocol A1).
     Access(PolicyChange),
     /// Adds records that accompany no change to the audit log.
@@ -261,6 +270,10 @@ impl DirectoryCommand {
                 Kind::BreakGlass(wire::BreakGlass { permit: Some(permit.clone().into()) })
             }
             CommandKind::Rebuild { snapshot: state } => Kind::Rebuild(wire::RebuildDirectory { state: state.clone() }),
+            CommandKind::Scaling(command) => Kind::Scaling(command.to_wire()),
+            CommandKind::SetConfig { key, value } => {
+                Kind::SetConfig(wire::SetConfig { key: key.clone(), value: value.clone() })
+            }
             CommandKind::Access(change) => Kind::Access(change.into()),
             CommandKind::Audit(records) => Kind::Audit(wire::RecordAudit { records: records.clone() }),
             CommandKind::Finalize(level) => Kind::Finalize(wire::FinalizeLevel { feature_level: level.get() }),
@@ -378,6 +391,8 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
             Directory::decode(&raw.state).map_err(|e| CommandError::State(e.to_string()))?;
             CommandKind::Rebuild { snapshot: raw.state }
         }
+        Kind::Scaling(raw) => CommandKind::Scaling(ScalingCommand::from_wire(raw)?),
+        Kind::SetConfig(raw) => CommandKind::SetConfig { key: raw.key, value: raw.value },
         Kind::Access(raw) => CommandKind::Access(raw.try_into()?),
         Kind::Audit(raw) => CommandKind::Audit(raw.records),
         Kind::Finalize(raw) => CommandKind::Finalize(known_level(raw.feature_level)?),

@@ -42,6 +42,8 @@ pub struct Task {
     pub ended_at: Option<LogTime>,
     /// The reason for its cancellation; empty if it was not cancelled.
     pub cancel_reason: String,
+    /// The rebalance or removal that began it (protocol M6).
+    pub parent: Option<TaskId>,
 }
 
 /// Why the directory forbids replacing `remove` by a replica on `node`, if it does.
@@ -97,9 +99,9 @@ impl Directory {
         &mut self,
         at: LogTime,
         group: GroupId,
-        remove: ReplicaId,
-        node: NodeId,
+        (remove, node): (ReplicaId, NodeId),
         reason: String,
+        parent: Option<TaskId>,
     ) -> Result<Applied, Refusal> {
         self.check_change(group, remove, node)?;
         let (task, add) = (self.next_task, self.next_replica);
@@ -119,6 +121,7 @@ impl Directory {
             started_at: at,
             ended_at: None,
             cancel_reason: String::new(),
+            parent,
         });
         while self.tasks.len() > MAX_TASKS && self.tasks.front().is_some_and(|task| task.ended_at.is_some()) {
             self.tasks.pop_front();
@@ -156,6 +159,9 @@ impl Directory {
         partition.prune_open_permits(&self.nodes);
         if let Some(task) = self.tasks.iter_mut().find(|t| t.id == task) {
             task.ended_at = Some(at);
+            if let Some(parent) = task.parent.filter(|_| change.phase == ChangePhase::Promote) {
+                self.scaling.on_move_finished(parent);
+            }
         }
         self.bump_topology();
         Applied::ChangeFinished(task)

@@ -8,6 +8,7 @@
 //! - `model`: the records. `command`, `topic_command`, `schema`: the log entries. `snapshot`: the encoded state.
 //! - `apply`: dispatches commands to `leadership`, `membership`, `topics`, `access`, `accept_time` and `rebuild`.
 //! - `groups`: consumer groups, with their own records and commands. `audit`: the audit log.
+//! - `scaling`: the tasks that rebalance the cluster or remove nodes, and the removed nodes.
 //! - `placement`, `key_capacity`: where a new topic goes, and whether it fits. `operations`: idempotent retries.
 
 mod accept_time;
@@ -23,6 +24,7 @@ mod model;
 mod operations;
 mod placement;
 mod rebuild;
+mod scaling;
 mod schema;
 mod snapshot;
 mod topic_command;
@@ -37,6 +39,7 @@ use quorate_proto::entry::FIRST_LEVEL;
 use quorate_proto::ids::{
     ClusterId, DirectoryVersion, FeatureLevel, GroupId, LogIndex, NodeId, OperationId, ReplicaId, TaskId, Term, TopicId,
 };
+use quorate_proto::settings::ClusterSettings;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::Failover;
 
@@ -54,6 +57,7 @@ use operations::RecentOperations;
 pub use operations::MAX_RECENT_OPERATIONS;
 pub use placement::place_partitions;
 pub use rebuild::PartitionEvidence;
+pub use scaling::{RemovedNode, Scaling, ScalingCommand, ScalingTask};
 pub use schema::{CommandError, SCHEMA};
 pub use snapshot::SnapshotDecodeError;
 pub use topic_command::TopicCommand;
@@ -95,6 +99,8 @@ pub struct Directory {
     purged: VecDeque<(GroupId, ReplicaId, NodeId)>,
     feature_level: FeatureLevel,
     consumer_groups: ConsumerGroups,
+    scaling: Scaling,
+    settings: ClusterSettings,
 }
 
 impl Default for Directory {
@@ -122,6 +128,8 @@ impl Default for Directory {
             purged: VecDeque::new(),
             feature_level: FIRST_LEVEL,
             consumer_groups: ConsumerGroups::default(),
+            scaling: Scaling::default(),
+            settings: ClusterSettings::default(),
         }
     }
 }
@@ -169,10 +177,12 @@ impl Directory {
         self.nodes.get(&node)
     }
 
-    /// The name of a node, or its ID if it is not registered.
+    /// The name of a node, even a removed one, or its ID if it never registered.
     #[must_use]
     pub fn node_name(&self, node: NodeId) -> String {
-        self.node(node).map_or_else(|| node.to_string(), |known| known.registration.name.clone())
+        let registered = self.node(node).map(|known| &known.registration.name);
+        let name = registered.or_else(|| self.scaling.last_removal(node).map(|removed| &removed.name));
+        name.map_or_else(|| node.to_string(), String::clone)
     }
 
     /// The partitions that have a replica on the node.
@@ -254,6 +264,12 @@ impl Directory {
     #[must_use]
     pub fn feature_level(&self) -> FeatureLevel {
         self.feature_level
+    }
+
+    /// The cluster settings.
+    #[must_use]
+    pub fn settings(&self) -> &ClusterSettings {
+        &self.settings
     }
 
     /// Recorded failovers, oldest first.

@@ -33,7 +33,8 @@ pub fn place_partitions(
     for _ in 0..partitions {
         let mut order: Vec<NodeId> = directory.nodes().keys().copied().collect();
         let draining = |node: &NodeId| directory.node(*node).is_some_and(|node| node.draining);
-        order.sort_by_key(|node| (!live.contains(node), draining(node), replicas[node], *node));
+        let leaving = |node: &NodeId| directory.scaling().is_leaving(*node);
+        order.sort_by_key(|node| (leaving(node), !live.contains(node), draining(node), replicas[node], *node));
         let mut domains = BTreeSet::new();
         order.retain(|node| directory.node(*node).is_some_and(|n| domains.insert(n.registration.fault_domain.clone())));
         order.truncate(REPLICATION_FACTOR);

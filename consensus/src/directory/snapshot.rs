@@ -18,7 +18,7 @@ use quorate_proto::v1::Failover;
 use super::command::{registration_from_wire, registration_to_wire, Lease};
 use super::schema::{MAX_SUPPORTED_LEVEL, SCHEMA};
 use super::topic_command::millis;
-use super::{AuditLog, ConsumerGroups, Deletion, Directory, Node, Partition, Task, Topic};
+use super::{AuditLog, ConsumerGroups, Deletion, Directory, Node, Partition, Scaling, Task, Topic};
 
 /// Why a snapshot cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,6 +60,7 @@ impl Directory {
             deleted_at_us: t.deleted.map_or(0, |deleted| deleted.at.0),
             deleted_left_ms: t.deleted.map_or(0, |deleted| millis(deleted.remaining)),
         };
+        let setting = |(key, value): (&str, &str)| wire::SetConfig { key: key.into(), value: Some(value.into()) };
         let state = wire::DirectoryState {
             schema: SCHEMA,
             applied_index: self.applied.0.get(),
@@ -78,6 +79,8 @@ impl Directory {
             failovers: self.failovers.iter().map(|f| f.encode_to_vec().into()).collect(),
             feature_level: self.feature_level.get().into(),
             consumer_groups: Some(self.consumer_groups.to_wire()),
+            scaling: Some(self.scaling.to_wire()),
+            settings: self.settings.iter().map(setting).collect(),
             next_task: self.next_task.get(),
             access: self.access.version().non_zero().map(|_| self.access.as_ref().into()),
             tasks: self.tasks.iter().map(task_to_wire).collect(),
@@ -120,6 +123,7 @@ impl Directory {
             feature_level: known_level(raw.feature_level)?,
             consumer_groups: ConsumerGroups::from_wire(raw.consumer_groups.unwrap_or_default())
                 .map_err(invalid_record)?,
+            scaling: Scaling::from_wire(raw.scaling.unwrap_or_default()).map_err(invalid_record)?,
             access: Arc::new(raw.access.unwrap_or_default().try_into().map_err(invalid_record)?),
             ..Self::default()
         };
@@ -129,6 +133,9 @@ impl Directory {
             let dead = Incarnation(record.dead_incarnation);
             let draining = record.draining;
             state.nodes.insert(registered.node, Node { registration: registered, dead_incarnation: dead, draining });
+        }
+        for record in raw.settings {
+            state.settings.set(record.key, record.value);
         }
         for record in raw.topics {
             let topic = topic_from_wire(record)?;
@@ -218,6 +225,7 @@ fn task_to_wire(task: &Task) -> wire::TaskRecord {
         started_at_us: task.started_at.0,
         ended_at_us: task.ended_at.map_or(0, |at| at.0),
         cancel_reason: task.cancel_reason.clone(),
+        parent: task.parent.map_or(0, TaskId::get),
     }
 }
 
@@ -232,6 +240,7 @@ fn task_from_wire(raw: wire::TaskRecord) -> Result<Task, SnapshotDecodeError> {
         started_at: LogTime(raw.started_at_us),
         ended_at: (raw.ended_at_us != 0).then_some(LogTime(raw.ended_at_us)),
         cancel_reason: raw.cancel_reason,
+        parent: TaskId(raw.parent).non_zero(),
     })
 }
 

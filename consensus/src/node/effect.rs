@@ -7,6 +7,7 @@ use quorate_proto::access::AccessPolicy;
 use quorate_proto::control::{Assignment, DiskSpace, PeerInfo, Role, SessionUp};
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Offset, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
+use quorate_proto::settings::ClusterSettings;
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::{DescribeProducerResponse, Receipt};
 
@@ -269,6 +270,8 @@ pub enum NodeEffect {
     /// Enforce this policy from now on, also on open calls. Each is newer than the previous one. After a start there is
     /// none until an observer has sent it (A2).
     AccessPolicy(Arc<AccessPolicy>),
+    /// The cluster settings of a newer directory. They may be the same as before.
+    Settings(ClusterSettings),
     /// A replica is quarantined (M3). Keep its files and report it.
     Quarantined {
         /// The group.

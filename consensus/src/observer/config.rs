@@ -1,10 +1,12 @@
 //! The configuration of an observer's core, and the errors of its start.
 
 use std::fmt;
+use std::time::Duration;
 
 use quorate_proto::access::Principal;
 use quorate_proto::control::{LogIntegrity, ObserverInfo};
 use quorate_proto::ids::{ClusterId, DiskId, Incarnation, NodeId, ReplicaId};
+use quorate_proto::settings::{ClusterSettings, LEADER_BALANCE_DELAY_S, MAX_CONCURRENT_MOVES};
 use quorate_proto::time::{BootTime, LogTime};
 
 use crate::space::DiskThresholds;
@@ -36,6 +38,34 @@ pub struct ObserverConfig {
     pub steady_time: Option<(LogTime, BootTime)>,
     /// The principal that gets `admin` in a directory that has never had an admin (protocol A1).
     pub initial_admin: Option<Principal>,
+    /// How replicas and leaders are moved, unless cluster settings say otherwise.
+    pub balancing: Balancing,
+}
+
+/// The limits of rebalancing (protocol M6).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Balancing {
+    /// Leaders are evened out once they have been uneven for this long on the same nodes. Zero turns that off.
+    pub leader_delay: Duration,
+    /// The number of replicas that a rebalance or a removal copies at once.
+    pub max_concurrent_moves: u64,
+}
+
+impl Default for Balancing {
+    fn default() -> Self {
+        Self { leader_delay: Duration::from_secs(30), max_concurrent_moves: 4 }
+    }
+}
+
+impl Balancing {
+    /// These limits, overridden by the cluster settings.
+    #[must_use]
+    pub fn with(self, settings: &ClusterSettings) -> Self {
+        Self {
+            leader_delay: settings.number(LEADER_BALANCE_DELAY_S).map_or(self.leader_delay, Duration::from_secs),
+            max_concurrent_moves: settings.number(MAX_CONCURRENT_MOVES).unwrap_or(self.max_concurrent_moves),
+        }
+    }
 }
 
 /// Default of [`ObserverConfig::snapshot_entries`]: a restart replays in milliseconds, the log stays below a few MiB.
@@ -60,6 +90,7 @@ impl ObserverConfig {
             log_integrity,
             steady_time: None,
             initial_admin: None,
+            balancing: Balancing::default(),
         }
     }
 

@@ -135,7 +135,21 @@ pub enum AdminRequest {
         /// The plan's token.
         plan: String,
     },
-    /// Cancels a membership change whose new replica is still a learner.
+    /// Starts a rebalance or a removal of nodes (protocol M6). Answered when the task is logged.
+    Scale {
+        /// Names or numbers of the nodes to remove. Empty for a rebalance.
+        remove: Vec<String>,
+        /// The number of moves that the preview expects.
+        planned_moves: u32,
+    },
+    /// Changes a cluster setting. The shell has checked the syntax of a text value.
+    SetConfig {
+        /// The key.
+        key: String,
+        /// `None` removes the setting.
+        value: Option<String>,
+    },
+    /// Cancels a rebalance, a removal, or a membership change whose new replica is still a learner.
     CancelTask(TaskId),
     /// Removes the pin of a partition's leader.
     Unpin {

@@ -42,7 +42,7 @@ mod nodes;
 mod outages;
 mod time;
 
-pub use self::config::{observer_of, replica_of, ObserverConfig, StartError, SNAPSHOT_ENTRIES};
+pub use self::config::{observer_of, replica_of, Balancing, ObserverConfig, StartError, SNAPSHOT_ENTRIES};
 pub use self::core::ObserverCore;
 pub use admin::accept_time::TimePlan;
 pub use admin::break_glass::BreakGlassPlan;

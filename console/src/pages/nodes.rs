@@ -1,11 +1,11 @@
 //! Data nodes and observers, the drain, and the clients that are connected.
 
 use maud::{html, Markup};
-use quorate_client::{NodeId, Refusal};
+use quorate_client::Refusal;
 use quorate_proto::v1::NodeDescription;
 
 use crate::http::{invalid, Visit};
-use crate::view::format::{count, NONE};
+use crate::view::format::count;
 use crate::view::{widgets, Page, Tone};
 
 /// The role of a data node.
@@ -15,7 +15,6 @@ const DRAINING: &str = "draining";
 pub async fn list(visit: Visit) -> Result<Page, Refusal> {
     let listed = visit.reader().list_nodes().await?;
     let (servers, observers): (Vec<_>, Vec<_>) = listed.nodes.iter().partition(|node| node.role == DATA_NODE);
-    let domains = visit.console.config.fault_domains.borrow().clone();
     let common = |node: &NodeDescription| {
         html! {
             td { strong { (node.name) } } td { (state_badge(node)) } td { code { (node.address) } } td {
@@ -27,7 +26,7 @@ pub async fn list(visit: Visit) -> Result<Page, Refusal> {
         html! {
             tr id={ "node-" (node.id) } {
                 (common(node))
-                td { (domains.get(&NodeId(node.id)).map_or(NONE, String::as_str)) }
+                td { (node.fault_domain) }
                 td.number { (node.leaders) }
                 td.number { (node.replicas) }
                 td.number { (drain_button(&visit, node)) }

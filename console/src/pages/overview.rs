@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use maud::{html, Markup};
-use quorate_client::{NodeId, Refusal};
+use quorate_client::Refusal;
 use quorate_proto::v1::NodeDescription;
 
 use super::{groups, health, nodes};
@@ -27,7 +27,7 @@ pub async fn show(visit: Visit) -> Result<Page, Refusal> {
         (health::banner(&why, &listed.nodes))
         div #traffic .columns { (throughput(&samples)) (latency(&samples)) }
         div #placement .columns {
-            (widgets::card("Nodes by fault domain", &fault_domains(&visit, &listed.nodes)))
+            (widgets::card("Nodes by fault domain", &fault_domains(&listed.nodes)))
             section.card {
                 h2 { "Groups that lag most" }
                 // Lag comes from the partitions' leaders. Its own request keeps a failover from delaying the rest.
@@ -101,12 +101,11 @@ fn latency(samples: &[Sample]) -> Markup {
     widgets::card("Acknowledgement latency", &content)
 }
 
-fn fault_domains(visit: &Visit, all: &[NodeDescription]) -> Markup {
+fn fault_domains(all: &[NodeDescription]) -> Markup {
     let (servers, observers): (Vec<_>, Vec<_>) = all.iter().partition(|node| node.role == nodes::DATA_NODE);
-    let known = visit.console.config.fault_domains.borrow().clone();
     let mut domains = BTreeMap::<&str, Vec<&NodeDescription>>::new();
     for node in servers {
-        domains.entry(known.get(&NodeId(node.id)).map_or(NONE, String::as_str)).or_default().push(node);
+        domains.entry(&node.fault_domain).or_default().push(node);
     }
     html! {
         div.domains {

@@ -13,7 +13,7 @@ const TASKS_MAX: u32 = 200;
 pub async fn list(visit: Visit) -> Result<Page, Refusal> {
     let listed = visit.reader().list_tasks(TASKS_MAX).await?;
     let headings = ["ID", "Task", "Nodes", "State", "Progress", "Started"];
-    let if_empty = "There are no tasks. One appears when a replica is moved or repaired.";
+    let if_empty = "There are no tasks. One appears when a replica is moved or repaired, or the cluster is scaled.";
     let content = html! {
         section.card { (widgets::table(&headings, listed.tasks.iter().rev().map(row), if_empty)) }
         (widgets::unless_authoritative(listed.authoritative))
@@ -34,7 +34,11 @@ fn row(task: &TaskDescription) -> Markup {
             td.nowrap { @if !task.to_node.is_empty() { (task.from_node) " → " (task.to_node) } }
             td { (widgets::badge(tone, &task.state)) }
             td {
-                @if task.ended_at_us == 0 {
+                @if task.state == "running" {
+                    progress value=(task.moves_done) max=(task.moves_planned.max(1)) aria-label="Replicas moved" {}
+                    div.muted { (task.moves_done) " of " (task.moves_planned) " replicas moved" }
+                    div.muted { @if !task.waits_for.is_empty() { "waits for " (task.waits_for) } }
+                } @else if task.ended_at_us == 0 {
                     progress value=(task.replica_index) max=(task.leader_index.max(1)) aria-label="Entries copied" {}
                     div.muted { (task.waits_for) }
                 } @else {

@@ -8,6 +8,7 @@
 //!
 //! In the file, a key within a table that ends in `_file`, such as `tls.ca_file`, is relative to that file.
 
+mod effective;
 mod load;
 mod tls;
 
@@ -15,6 +16,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+pub use effective::EffectiveConfig;
 pub use load::load;
 pub use tls::{LoadedTls, TlsSettings};
 
@@ -26,6 +28,8 @@ pub const ENV_PREFIX: &str = "QUORATE_";
 pub enum Source {
     /// The built-in default.
     Default,
+    /// A default that is derived from the host, as this text describes.
+    Host(String),
     /// The configuration file at this path.
     File(PathBuf),
     /// The environment variable of this name.
@@ -38,6 +42,7 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => f.write_str("default"),
+            Self::Host(how) => write!(f, "default for {how}"),
             Self::File(path) => write!(f, "file {}", path.display()),
             Self::Env(name) => write!(f, "environment {name}"),
             Self::Flag(name) => write!(f, "flag {name}"),

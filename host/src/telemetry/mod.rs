@@ -1,8 +1,9 @@
 //! Logging and Prometheus metrics. `endpoint.rs` serves the metrics, `probes.rs` judges liveness and readiness,
-//! `rate_limit.rs` limits repeated log lines, and `certificates.rs` watches for expiry.
+//! `log_filter.rs` and `rate_limit.rs` select and limit log lines, and `certificates.rs` watches for expiry.
 
 mod certificates;
 mod endpoint;
+mod log_filter;
 mod probes;
 mod rate_limit;
 
@@ -19,7 +20,8 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 use quorate_tls::NodeTls;
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::listen::{self, ListenError};
 use crate::security::Security;
@@ -27,6 +29,7 @@ use rate_limit::RateLimitedFormat;
 
 pub use certificates::monitor_certificates;
 pub use endpoint::{render_metrics, PartitionSeries};
+pub use log_filter::{check_log_filter, override_log_filter};
 pub use probes::report_readiness;
 
 /// Where log lines go.
@@ -84,8 +87,7 @@ pub enum TelemetryError {
 /// # Errors
 /// The filter is invalid, or the file cannot be opened.
 pub fn init_logs(target: &LogTarget, filter: &str, format: LogFormat) -> Result<(), TelemetryError> {
-    let filter = EnvFilter::try_new(filter)
-        .map_err(|error| TelemetryError::Filter { filter: filter.into(), reason: error.to_string() })?;
+    let subscriber = tracing_subscriber::registry().with(log_filter::reloadable(filter)?);
     let writer = match target {
         LogTarget::Stderr => BoxMakeWriter::new(io::stderr),
         LogTarget::File(path) => {
@@ -94,14 +96,15 @@ pub fn init_logs(target: &LogTarget, filter: &str, format: LogFormat) -> Result<
         }
     };
     // Drop lines that cannot be written. The default reports the failure on stderr, and panics if that fails too.
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false).with_writer(writer);
+    let lines = tracing_subscriber::fmt::layer().log_internal_errors(false).with_writer(writer);
     let lines = if *target == LogTarget::Stderr { lines } else { lines.with_ansi(false) };
     let layout = tracing_subscriber::fmt::format().with_target(false);
     // `try_init` fails only if a subscriber is already installed, as in tests that run several nodes in one process.
     let _ = match format {
-        LogFormat::Text => lines.event_format(RateLimitedFormat::new(layout, format)).try_init(),
+        LogFormat::Text => subscriber.with(lines.event_format(RateLimitedFormat::new(layout, format))).try_init(),
         LogFormat::Json => {
-            lines.json().event_format(RateLimitedFormat::new(layout.json().flatten_event(true), format)).try_init()
+            let layout = RateLimitedFormat::new(layout.json().flatten_event(true), format);
+            subscriber.with(lines.json().event_format(layout)).try_init()
         }
     };
     Ok(())

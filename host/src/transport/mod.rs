@@ -67,9 +67,7 @@ pub struct TransportConfig {
     pub control_queue_bytes: usize,
     /// Queue limit per bulk connection, in bytes. Frames beyond it are dropped.
     pub bulk_queue_bytes: usize,
-    /// Rate limit per snapshot transfer, which protects publish latency (M2).
-    pub snapshot_bytes_per_second: u64,
-    /// The combined rate limit of all snapshot transfers.
+    /// The rate limits of snapshot transfers.
     pub copy_throttle: Arc<CopyThrottle>,
     /// Timeout of one connection attempt.
     pub connect_timeout: Duration,
@@ -90,7 +88,6 @@ impl TransportConfig {
             tls: None,
             control_queue_bytes: 1 << 20,
             bulk_queue_bytes: 32 << 20,
-            snapshot_bytes_per_second: 64 << 20,
             copy_throttle: Arc::default(),
             connect_timeout: Duration::from_secs(1),
             reconnect_min: Duration::from_millis(50),

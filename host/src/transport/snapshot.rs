@@ -321,7 +321,7 @@ impl Throttle {
     async fn wait(&mut self, bytes: usize) {
         tokio::time::sleep_until(self.next).await;
         let behind = self.next.elapsed().min(MAX_SLEEP_CREDIT);
-        let delay = self.config.copy_throttle.reserve(bytes as u64, self.config.snapshot_bytes_per_second);
+        let delay = self.config.copy_throttle.reserve(bytes as u64);
         self.next = Instant::now() - behind + delay;
     }
 }

@@ -46,6 +46,7 @@ pub(super) struct Booted {
 /// Starts everything except the gRPC services. It must be called inside the Tokio runtime.
 pub(super) fn boot(
     config: Arc<ObserverConfig>,
+    effective: quorate_host::config::EffectiveConfig,
     tls: Option<NodeTls>,
     security: quorate_host::security::Security,
     closing: watch::Sender<bool>,
@@ -83,6 +84,7 @@ pub(super) fn boot(
         .map_err(|e| ObserverError::io("cannot start a thread", e))?;
     let routes = RoutePublisher::new(&core, clock.now());
     let shell = Shell {
+        effective,
         security,
         policy_version: quorate_proto::ids::DirectoryVersion::ZERO,
         core,
@@ -223,6 +225,7 @@ fn build_core(
     core_config.space_thresholds = config.space_thresholds();
     core_config.disk = data_dir.identity().disk;
     core_config.initial_admin = config.initial_admin();
+    core_config.balancing = config.balancing();
     core_config.log_integrity = integrity;
     core_config.steady_time = steady_time(config, data_dir).read();
     let data = snapshot.as_ref().map(|s| s.data.as_ref());

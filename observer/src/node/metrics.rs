@@ -23,6 +23,12 @@ pub(super) const METRICS: &[Metric] = &[
     metric("quorate_observer_term", G, Unit::Count, "Term of the observers' Raft group"),
     metric("quorate_observer_sessions", G, Unit::Count, "Open sessions with data nodes"),
     metric("quorate_observer_route_watchers", G, Unit::Count, "Clients that watch routes"),
+    metric(
+        "quorate_scaling_moves_remaining",
+        G,
+        Unit::Count,
+        "Replicas that the running rebalance or removal of nodes still expects to move",
+    ),
     metric("quorate_wal_queue_bytes", G, Unit::Bytes, "Bytes waiting to be flushed"),
     metric(
         "quorate_disk_ok",
@@ -199,14 +205,22 @@ impl Metrics {
         self.leaderless.set(float(leaderless as u64));
         let shortest = directory.partitions().keys().filter_map(|g| core.lease_remaining(*g, now)).min();
         self.lease_min.set(shortest.map_or(0.0, |duration| duration.as_secs_f64()));
+        let remaining =
+            directory.scaling().running().map(|task| task.planned_moves.saturating_sub(task.finished_moves));
+        gauge!("quorate_scaling_moves_remaining").set(f64::from(remaining.unwrap_or(0)));
+        // The exporter cannot drop a series, so a removed node reports NaN, which triggers no alert.
+        for removed in directory.scaling().removed().iter().filter(|node| directory.node_by_name(&node.name).is_none())
+        {
+            let labels = [("node", removed.name.clone())];
+            gauge!("quorate_node_heartbeat_age_seconds", &labels).set(f64::NAN);
+            gauge!("quorate_node_up", &labels).set(f64::NAN);
+        }
         for (id, node) in directory.nodes() {
             let labels = [("node", node.registration.name.clone())];
             let age_seconds = core.view().node(*id).map_or(0.0, |view| now.since(view.last_contact).as_secs_f64());
             gauge!("quorate_node_heartbeat_age_seconds", &labels).set(age_seconds);
             let up = node.is_live() && !core.view().is_suspect(*id, now);
-            // Report NaN for a node that was drained and has no replicas left, so that it triggers no alert.
-            let removed = !up && node.draining && !directory.partitions().values().any(|p| p.replica_on(*id).is_some());
-            gauge!("quorate_node_up", &labels).set(if removed { f64::NAN } else { f64::from(u8::from(up)) });
+            gauge!("quorate_node_up", &labels).set(f64::from(u8::from(up)));
         }
     }
 }

@@ -16,11 +16,11 @@ mod senders;
 mod serve;
 mod shell;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_consensus::observer::ObserverEvent;
+use quorate_host::config::{EffectiveConfig, LoadedConfig};
 use quorate_host::event_loop;
 use quorate_host::listen;
 use quorate_host::signals;
@@ -28,7 +28,6 @@ use quorate_host::space::raise_open_file_limit;
 use quorate_host::telemetry::{self, LogTarget};
 use quorate_host::tls::NodeTls;
 use quorate_host::wal::install_abort_hook;
-use quorate_proto::ids::NodeId;
 use tokio::sync::watch;
 
 use crate::config::ObserverConfig;
@@ -40,14 +39,6 @@ const TICK: Duration = Duration::from_millis(10);
 /// The time that connections get to close after the event loop has ended.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What a starting observer shares with other services of its process.
-pub struct Started {
-    /// Its certificate, or `None` without TLS.
-    pub tls: Option<NodeTls>,
-    /// The fault domain of each data node, from this observer's copy of the directory.
-    pub fault_domains: watch::Receiver<BTreeMap<NodeId, String>>,
-}
-
 /// What the process must do after the observer has stopped without an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitAction {
@@ -58,22 +49,16 @@ pub enum ExitAction {
     Restart,
 }
 
-/// Runs an observer until it receives SIGTERM or SIGINT, or must stop or restart.
+/// Runs an observer until it receives SIGTERM or SIGINT, or must stop or restart. It calls `on_start` with its
+/// certificate, if it has one, just before the event loop begins. The console is started this way.
 ///
 /// # Errors
 /// The error that prevented the start or forced the stop. [`ObserverError::exit_code`] gives the exit status.
-pub fn run_observer(config: ObserverConfig) -> Result<ExitAction, ObserverError> {
-    run_observer_with(config, |_| Ok(()))
-}
-
-/// Like [`run_observer`], and calls `on_start` just before the event loop begins. The console is started this way.
-///
-/// # Errors
-/// As [`run_observer`], and the error of `on_start`.
-pub fn run_observer_with(
-    config: ObserverConfig,
-    on_start: impl FnOnce(Started) -> Result<(), ObserverError>,
+pub fn run_observer(
+    loaded: LoadedConfig<ObserverConfig>,
+    on_start: impl FnOnce(Option<NodeTls>) -> Result<(), ObserverError>,
 ) -> Result<ExitAction, ObserverError> {
+    let (config, effective) = (loaded.value, EffectiveConfig::new(loaded.settings));
     install_abort_hook();
     config.validate()?;
     let target = config.log_file.clone().map_or(LogTarget::Stderr, LogTarget::File);
@@ -85,7 +70,7 @@ pub fn run_observer_with(
         .max_blocking_threads(4)
         .build()
         .map_err(|e| ObserverError::io("cannot start the runtime", e))?;
-    let result = runtime.block_on(run(Arc::new(config), on_start));
+    let result = runtime.block_on(run(Arc::new(config), effective, on_start));
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     if let Err(error) = &result {
         tracing::error!(%error, "stopped");
@@ -95,7 +80,8 @@ pub fn run_observer_with(
 
 async fn run(
     config: Arc<ObserverConfig>,
-    on_start: impl FnOnce(Started) -> Result<(), ObserverError>,
+    effective: EffectiveConfig,
+    on_start: impl FnOnce(Option<NodeTls>) -> Result<(), ObserverError>,
 ) -> Result<ExitAction, ObserverError> {
     let (tls, security) = (config.load_tls()?.log_warnings(), config.load_security()?);
     let (_, clients) = listen::incoming(listen::Purpose::Clients, config.listen, tls.as_ref())?;
@@ -109,8 +95,8 @@ async fn run(
     }
     let (closing, closed) = watch::channel(false);
     let boot::Booted { mailbox, mut shell, sink, transport_config, mut data_dir, file_thread: files } =
-        boot::boot(Arc::clone(&config), tls.clone(), security.clone(), closing)?;
-    on_start(Started { tls, fault_domains: shell.routes.fault_domains() })?;
+        boot::boot(Arc::clone(&config), effective.clone(), tls.clone(), security.clone(), closing)?;
+    on_start(tls)?;
     let sender = mailbox.sender();
     let denials = sender.clone();
     security.forward_denials(move |denial| denials.push(ShellEvent::Core(ObserverEvent::Denial(Box::new(denial)))));
@@ -122,6 +108,7 @@ async fn run(
         transport: transport_config,
         sink,
         config: &config,
+        effective,
         security,
     });
     let signal_sender = sender.clone();

@@ -1,12 +1,9 @@
 //! Pushes route changes to the clients that watch them, and logs the changes for operators.
 
-use std::collections::BTreeMap;
-
 use quorate_consensus::observer::ObserverCore;
-use quorate_proto::ids::NodeId;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use super::event_log::EventLog;
 use super::metrics::Metrics;
@@ -18,7 +15,6 @@ pub(super) struct RoutePublisher {
     watchers: Watchers,
     published: RouteTable,
     event_log: EventLog,
-    fault_domains: watch::Sender<BTreeMap<NodeId, String>>,
     /// The routes may differ from `published`.
     stale: bool,
 }
@@ -26,17 +22,7 @@ pub(super) struct RoutePublisher {
 impl RoutePublisher {
     pub(super) fn new(core: &ObserverCore, now: BootTime) -> Self {
         let (published, event_log) = (RouteTable::capture(core, None, now), EventLog::new(core.directory()));
-        Self {
-            watchers: Watchers::default(),
-            published,
-            event_log,
-            fault_domains: watch::Sender::default(),
-            stale: true,
-        }
-    }
-
-    pub(super) fn fault_domains(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
-        self.fault_domains.subscribe()
+        Self { watchers: Watchers::default(), published, event_log, stale: true }
     }
 
     pub(super) fn mark_stale(&mut self) {
@@ -59,8 +45,6 @@ impl RoutePublisher {
             self.event_log.log_leader_changes(&self.published, &current);
         }
         self.published = current;
-        let nodes = core.directory().nodes().values().map(|node| &node.registration);
-        self.fault_domains.send_replace(nodes.map(|node| (node.node, node.fault_domain.clone())).collect());
         self.event_log.log_directory_changes(core.directory(), metrics);
         true
     }

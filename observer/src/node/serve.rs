@@ -34,14 +34,15 @@ pub(super) struct Services<'a> {
     pub transport: TransportConfig,
     pub sink: Arc<dyn PeerSink>,
     pub config: &'a Arc<ObserverConfig>,
+    pub effective: quorate_host::config::EffectiveConfig,
     pub security: Security,
 }
 
 /// Starts both listeners on the runtime.
 pub(super) fn start(services: Services<'_>) {
-    let Services { clients, peers, mailbox, mut closing, transport, sink, config, security } = services;
+    let Services { clients, peers, mailbox, mut closing, transport, sink, config, effective, security } = services;
     let core = CoreHandle::new(mailbox.clone(), Arc::clone(config));
-    let (directory, admin) = DirectoryService::servers(core.clone());
+    let (directory, admin) = DirectoryService::servers(core.clone(), effective);
     let (health, health_service) = tonic_health::server::health_reporter();
     let reflection = || {
         tonic_reflection::server::Builder::configure()

@@ -52,6 +52,7 @@ pub(super) struct Shell {
     pub wal: Arc<Wal>,
     pub transport: Transport,
     pub config: Arc<ObserverConfig>,
+    pub effective: quorate_host::config::EffectiveConfig,
     pub security: quorate_host::security::Security,
     /// The version of the access policy that `security` enforces.
     pub policy_version: DirectoryVersion,
@@ -82,6 +83,8 @@ impl Shell {
         let now = self.clock.now();
         self.core.handle(now, event, &mut self.effects);
         self.publish_policy();
+        // The core and the routes read their settings from the directory, so only the log filter must be applied.
+        self.effective.update(self.core.directory().settings(), || {});
         let mut effects = std::mem::take(&mut self.effects);
         for effect in effects.drain(..) {
             self.execute(effect);

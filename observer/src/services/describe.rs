@@ -258,7 +258,9 @@ fn data_node(core: &ObserverCore, id: NodeId, node: &Node, now: BootTime) -> v1:
     };
     let hosted = directory.partitions().values().filter(|p| p.replica_on(id).is_some());
     let led = hosted.clone().filter(|p| directory.leader_of(p.group).is_some_and(|(leader, _)| leader == id));
-    let state = if core.view().is_draining(directory, id) { "draining" } else { "" };
+    let states =
+        [(directory.scaling().is_leaving(id), "leaving"), (core.view().is_draining(directory, id), "draining")];
+    let state = states.into_iter().find_map(|(holds, state)| holds.then_some(state)).unwrap_or_default();
     v1::NodeDescription {
         id: id.get(),
         name: node.registration.name.clone(),
@@ -272,6 +274,7 @@ fn data_node(core: &ObserverCore, id: NodeId, node: &Node, now: BootTime) -> v1:
         version: node.registration.version.clone(),
         state: state.to_owned(),
         disk: disk_of(core, id).to_owned(),
+        fault_domain: node.registration.fault_domain.clone(),
     }
 }
 

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::observer::ObserverCore;
+use quorate_host::config::EffectiveConfig;
 use quorate_host::security::Access;
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::ids::{ClusterId, OperationId, PartitionNo, TaskId};
@@ -19,7 +20,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request as Call, Response, Status};
 
-use super::{audit, describe, explain, split, tasks, CoreHandle, Request, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES};
+use super::{
+    audit, describe, explain, scaling, split, tasks, CoreHandle, Request, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES,
+};
 use crate::routes::{ClientInfo, RouteFilter, PROTOCOL_VERSION};
 
 /// The number of failovers listed if the request has no limit.
@@ -31,13 +34,15 @@ const DEFAULT_TASK_LIMIT: u32 = 100;
 #[derive(Clone)]
 pub struct DirectoryService {
     pub(super) core: CoreHandle,
+    config: EffectiveConfig,
+    pub(super) previews: scaling::PreviewLock,
 }
 
 impl DirectoryService {
     /// Creates both servers, for a tonic router.
     #[must_use]
-    pub fn servers(core: CoreHandle) -> (DirectoryServer<Self>, AdminServer<Self>) {
-        let service = Self { core };
+    pub fn servers(core: CoreHandle, config: EffectiveConfig) -> (DirectoryServer<Self>, AdminServer<Self>) {
+        let service = Self { core, config, previews: scaling::PreviewLock::default() };
         let directory = DirectoryServer::new(service.clone());
         let admin = AdminServer::new(service);
         (
@@ -326,6 +331,13 @@ impl Directory for DirectoryService {
         self.explain(access, request).await.map(Response::new).map_err(status)
     }
 
+    async fn describe_config(
+        &self,
+        _: Call<v1::DescribeConfigRequest>,
+    ) -> Result<Response<v1::DescribeConfigResponse>, Status> {
+        Ok(Response::new(self.config.describe()))
+    }
+
     async fn list_tasks(&self, call: Call<v1::ListTasksRequest>) -> Result<Response<v1::ListTasksResponse>, Status> {
         let (access, v1::ListTasksRequest { limit }) = split(call)?;
         let limit = if limit == 0 { DEFAULT_TASK_LIMIT } else { limit } as usize;
@@ -442,6 +454,25 @@ impl Admin for DirectoryService {
         }
         self.core.admin(&access, AdminRequest::AcceptTime { plan }).await.map_err(status)?;
         Ok(Response::new(v1::AcceptTimeResponse { plan: String::new(), cluster_time_us, done: true, effect }))
+    }
+
+    async fn rebalance(&self, call: Call<v1::RebalanceRequest>) -> Result<Response<v1::ScalingResponse>, Status> {
+        let (access, v1::RebalanceRequest { execute, operation_id }) = split(call)?;
+        self.scale(&access, Vec::new(), execute, &operation_id).await.map(Response::new).map_err(status)
+    }
+
+    async fn remove_nodes(&self, call: Call<v1::RemoveNodesRequest>) -> Result<Response<v1::ScalingResponse>, Status> {
+        let (access, v1::RemoveNodesRequest { nodes, execute, operation_id }) = split(call)?;
+        if nodes.is_empty() {
+            let action = "name at least one data node";
+            return Err(status(Refusal::new(Reason::InvalidArgument, "`nodes` is empty", "the request", action)));
+        }
+        self.scale(&access, nodes, execute, &operation_id).await.map(Response::new).map_err(status)
+    }
+
+    async fn set_config(&self, call: Call<v1::SetConfigRequest>) -> Result<Response<v1::SetConfigResponse>, Status> {
+        let (access, request) = split(call)?;
+        self.change_setting(&access, request).await.map(|()| Response::new(v1::SetConfigResponse {})).map_err(status)
     }
 
     async fn cancel_task(&self, call: Call<v1::CancelTaskRequest>) -> Result<Response<v1::TaskDescription>, Status> {

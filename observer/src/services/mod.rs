@@ -6,8 +6,10 @@ mod directory;
 mod explain;
 mod groups;
 mod requirements;
+mod scaling;
 mod security;
 mod session;
+mod settings;
 mod tasks;
 mod topics;
 

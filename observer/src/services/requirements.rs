@@ -11,12 +11,13 @@ pub fn requirement(path: &str) -> Option<Requirement> {
         ("quorate.v1.Directory", "WatchRoutes") => Revocable,
         ("quorate.v1.Directory", "DescribeTopic" | "DescribePartition" | "DescribeTask" | "Explain") => Authenticated,
         ("quorate.v1.Directory", "ListTopics" | "ListFailovers" | "ListTasks") => Authenticated,
-        ("quorate.v1.Directory", "ListNodes") => Cluster(Describe),
+        ("quorate.v1.Directory", "ListNodes" | "DescribeConfig") => Cluster(Describe),
         ("quorate.v1.Directory", "ListAudit") => Cluster(Admin),
 
         ("quorate.v1.Admin", "CreateTopic" | "AlterTopic" | "DeleteTopic" | "RestoreTopic") => Authenticated,
         ("quorate.v1.Admin", "Handoff" | "UnpinLeader" | "DrainNode") => Cluster(Operate),
-        ("quorate.v1.Admin", "ReplaceReplica" | "CancelTask") => Cluster(Operate),
+        ("quorate.v1.Admin", "ReplaceReplica" | "Rebalance" | "CancelTask") => Cluster(Operate),
+        ("quorate.v1.Admin", "RemoveNodes" | "SetConfig") => Cluster(Admin),
         ("quorate.v1.Admin", "BreakGlass" | "RebuildDirectory" | "Finalize" | "AcceptTime") => Cluster(Admin),
 
         ("quorate.v1.Groups", "Join") => Revocable,

@@ -112,7 +112,7 @@ impl Broker {
     pub fn new(backend: Backend, limits: ClientLimits) -> Self {
         Self {
             backend,
-            quotas: QuotaAccounts::new(limits.principal),
+            quotas: QuotaAccounts::new(limits.principal.clone()),
             responses: ResponseBudget::new(limits.node_response_bytes),
             queued_publishes: ByteSemaphore::new(limits.node_request_bytes),
             receive_budget: ByteSemaphore::new(limits.node_request_bytes),
@@ -156,7 +156,7 @@ impl Broker {
     pub fn open_connection(&self) -> Arc<Connection> {
         let limits = &self.limits;
         let responses = self.responses.child(limits.connection_response_bytes);
-        Arc::new(Connection::new(limits.fetch, responses, limits.connection_publish_bytes))
+        Arc::new(Connection::new(limits.fetch.clone(), responses, limits.connection_publish_bytes))
     }
 
     /// Checks the cluster ID that a client expects, in hexadecimal. An empty ID matches any cluster.

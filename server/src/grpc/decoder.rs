@@ -156,7 +156,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     fn connection() -> Arc<Connection> {
-        Arc::new(Connection::new(Quota::default(), ResponseBudget::new(1), 1))
+        Arc::new(Connection::new(Quota::default().into(), ResponseBudget::new(1), 1))
     }
 
     fn call(connection: &Arc<Connection>, memory: &ByteSemaphore) -> (UnboundedSender<Bytes>, RequestDecoder) {

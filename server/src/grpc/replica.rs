@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_host::config::EffectiveConfig;
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::ids::{DiskId, Offset};
 use quorate_proto::refusal::{Reason, Refusal};
@@ -52,6 +53,7 @@ pub struct ReplicaService {
     storage: StorageHandle,
     disk: DiskId,
     scrubber: Scrubber,
+    config: EffectiveConfig,
     /// Admits one verification at a time.
     exclusive: Arc<Semaphore>,
 }
@@ -59,8 +61,14 @@ pub struct ReplicaService {
 impl ReplicaService {
     /// `scrubber` confirms any damage that is found, which triggers a repair (protocol B6).
     #[must_use]
-    pub fn new(broker: Arc<Broker>, storage: StorageHandle, disk: DiskId, scrubber: Scrubber) -> Self {
-        Self { broker, storage, disk, scrubber, exclusive: Arc::new(Semaphore::new(1)) }
+    pub fn new(
+        broker: Arc<Broker>,
+        storage: StorageHandle,
+        disk: DiskId,
+        scrubber: Scrubber,
+        config: EffectiveConfig,
+    ) -> Self {
+        Self { broker, storage, disk, scrubber, config, exclusive: Arc::new(Semaphore::new(1)) }
     }
 
     async fn begin(
@@ -294,6 +302,14 @@ impl Replica for ReplicaService {
     async fn verify(&self, call: Request<v1::VerifyRequest>) -> Result<Response<Self::VerifyStream>, Status> {
         let responses = self.begin(&identity::caller(call.extensions())?, call.get_ref()).await.map_err(status)?;
         Ok(Response::new(Box::pin(responses)))
+    }
+
+    async fn describe_config(
+        &self,
+        call: Request<v1::DescribeConfigRequest>,
+    ) -> Result<Response<v1::DescribeConfigResponse>, Status> {
+        identity::caller(call.extensions())?.access.require(Right::Describe, Resource::Cluster).map_err(status)?;
+        Ok(Response::new(self.config.describe()))
     }
 
     async fn metrics(&self, call: Request<v1::MetricsRequest>) -> Result<Response<v1::MetricsResponse>, Status> {

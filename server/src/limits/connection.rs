@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::futures::Notified;
 use tokio::sync::Notify;
 
-use super::quota::{Quota, QuotaAccount};
+use super::quota::{QuotaAccount, SharedQuota};
 use super::response_budget::ResponseBudget;
 use super::socket_control::SocketControl;
 
@@ -31,7 +31,7 @@ pub struct Connection {
 impl Connection {
     /// `quota` limits the fetch rate, and `publishes` is the window in bytes.
     #[must_use]
-    pub fn new(quota: Quota, responses: Arc<ResponseBudget>, publishes: u64) -> Self {
+    pub fn new(quota: SharedQuota, responses: Arc<ResponseBudget>, publishes: u64) -> Self {
         let (fetch_quota, publishes) = (QuotaAccount::new(quota), PublishWindow::new(publishes));
         Self {
             fetch_quota,

@@ -22,18 +22,18 @@ use std::time::Duration;
 pub use byte_semaphore::{BytePermit, ByteSemaphore};
 pub use connection::{Connection, PublishWindow, WindowPermit};
 pub use oversize::{OversizeBudget, OversizePermit};
-pub use quota::{Quota, QuotaAccount, QuotaAccounts, QuotaExceeded, QuotaPermit};
+pub use quota::{Quota, QuotaAccount, QuotaAccounts, QuotaExceeded, QuotaPermit, SharedQuota};
 pub use response_budget::{ResponseBudget, ResponseReservation};
 pub use response_queue::{ResponseQueue, ResponseStream};
 pub use socket_control::SocketControl;
 
 /// The configured limits. [`ServerConfig`](crate::ServerConfig) documents each setting.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct ClientLimits {
     /// What one principal may publish.
-    pub principal: Quota,
+    pub principal: SharedQuota,
     /// What one connection may fetch.
-    pub fetch: Quota,
+    pub fetch: SharedQuota,
     /// Bytes of one connection's unanswered publishes.
     pub connection_publish_bytes: u64,
     /// Bytes of one connection's unsent fetch responses.

@@ -1,6 +1,7 @@
 //! Quotas: a rate in bytes per second, and a limit on the bytes in flight.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -30,18 +31,46 @@ impl Quota {
     }
 }
 
+/// A quota that can change while accounts use it. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct SharedQuota {
+    bytes_per_second: Arc<AtomicU64>,
+    max_bytes: Arc<AtomicU64>,
+}
+
+impl SharedQuota {
+    /// Changes the quota of all its accounts.
+    pub fn set(&self, quota: Quota) {
+        self.bytes_per_second.store(quota.bytes_per_second, Ordering::Relaxed);
+        self.max_bytes.store(quota.max_bytes, Ordering::Relaxed);
+    }
+
+    fn get(&self) -> Quota {
+        let load = |value: &AtomicU64| value.load(Ordering::Relaxed);
+        Quota { bytes_per_second: load(&self.bytes_per_second), max_bytes: load(&self.max_bytes) }
+    }
+}
+
+impl From<Quota> for SharedQuota {
+    fn from(quota: Quota) -> Self {
+        let shared = Self::default();
+        shared.set(quota);
+        shared
+    }
+}
+
 /// One account per principal, all with the same quota.
 #[derive(Debug)]
 pub struct QuotaAccounts {
-    quota: Quota,
+    quota: SharedQuota,
     accounts: Mutex<HashMap<String, Arc<QuotaAccount>>>,
 }
 
 impl QuotaAccounts {
     /// Starts without accounts.
     #[must_use]
-    pub fn new(quota: Quota) -> Self {
-        Self { quota, accounts: Mutex::default() }
+    pub fn new(quota: impl Into<SharedQuota>) -> Self {
+        Self { quota: quota.into(), accounts: Mutex::default() }
     }
 
     /// Returns the principal's account, and creates it if necessary.
@@ -53,7 +82,7 @@ impl QuotaAccounts {
         if accounts.len() >= MAX_ACCOUNTS {
             accounts.retain(|_, account| Arc::strong_count(account) > 1 || !account.is_idle(now));
         }
-        let account = Arc::new(QuotaAccount::new(self.quota));
+        let account = Arc::new(QuotaAccount::new(self.quota.clone()));
         accounts.insert(principal.to_owned(), Arc::clone(&account));
         account
     }
@@ -61,6 +90,8 @@ impl QuotaAccounts {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The quota at the last use.
+    quota: Quota,
     /// When the bytes charged so far would have been sent at the quota's rate.
     paid_until: BootTime,
     in_flight: u64,
@@ -69,7 +100,7 @@ struct State {
 /// One client's use of its quota.
 #[derive(Debug)]
 pub struct QuotaAccount {
-    quota: Quota,
+    quota: SharedQuota,
     state: Mutex<State>,
 }
 
@@ -95,12 +126,17 @@ pub enum QuotaExceeded {
 impl QuotaAccount {
     /// An unused account.
     #[must_use]
-    pub fn new(quota: Quota) -> Self {
+    pub fn new(quota: SharedQuota) -> Self {
         Self { quota, state: Mutex::default() }
     }
 
+    /// Locks the state. A change of the quota cancels the debt, so that raising a rate helps at once.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        let (mut state, quota) = (self.state.lock().unwrap_or_else(PoisonError::into_inner), self.quota.get());
+        if state.quota != quota {
+            (state.quota, state.paid_until) = (quota, BootTime::ZERO);
+        }
+        state
     }
 
     /// Whether the account is indistinguishable from a new one.
@@ -118,9 +154,9 @@ impl QuotaAccount {
 
     /// Charges `bytes` to the rate.
     pub fn charge(&self, bytes: u64, now: BootTime) {
-        if self.quota.bytes_per_second > 0 {
+        if self.quota.get().bytes_per_second > 0 {
             let mut state = self.state();
-            state.paid_until = state.paid_until.max(now) + self.quota.duration_of(bytes);
+            state.paid_until = state.paid_until.max(now) + state.quota.duration_of(bytes);
         }
     }
 
@@ -131,10 +167,10 @@ impl QuotaAccount {
     /// The limit that was reached. Nothing is charged.
     pub fn acquire(self: &Arc<Self>, bytes: u64, now: BootTime) -> Result<QuotaPermit, QuotaExceeded> {
         if let Some(retry_after) = self.delay(now) {
-            return Err(QuotaExceeded::Rate { limit: self.quota.bytes_per_second, retry_after });
+            return Err(QuotaExceeded::Rate { limit: self.quota.get().bytes_per_second, retry_after });
         }
         {
-            let (mut state, limit) = (self.state(), self.quota.max_bytes);
+            let (mut state, limit) = (self.state(), self.quota.get().max_bytes);
             if limit > 0 && state.in_flight > 0 && state.in_flight + bytes > limit {
                 return Err(QuotaExceeded::InFlight { limit, retry_after: IN_FLIGHT_DELAY });
             }
@@ -156,7 +192,7 @@ impl QuotaPermit {
     /// Also reverses the charge to the rate. For a request that was refused and certainly not applied.
     pub fn refund(self) {
         let mut state = self.account.state();
-        state.paid_until = state.paid_until - self.account.quota.duration_of(self.bytes);
+        state.paid_until = state.paid_until - state.quota.duration_of(self.bytes);
     }
 }
 
@@ -187,6 +223,17 @@ mod tests {
         assert!((10_000_000..=10_300_000).contains(&sent), "{sent}");
         assert!(accounts.account("b", now).acquire(10_000, now).is_ok(), "each principal has its own account");
         assert!(Arc::ptr_eq(&accounts.account("a", now), &account), "a principal's connections share one account");
+    }
+
+    #[test]
+    fn a_changed_quota_applies_to_existing_accounts_and_cancels_their_debt() {
+        let quota = SharedQuota::default();
+        let account = QuotaAccounts::new(quota.clone()).account("a", START);
+        quota.set(Quota { bytes_per_second: 1, max_bytes: 0 });
+        account.acquire(1_000, START).expect("the first");
+        assert!(account.acquire(1, START).is_err());
+        quota.set(Quota { bytes_per_second: 1_000_000, max_bytes: 0 });
+        assert!(account.acquire(1, START).is_ok());
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate_consensus::node::{NodeConfig, NodeCore, NodeEvent};
 use quorate_consensus::replica::ObserverLoss;
 use quorate_host::clock::{Clock, SystemClock};
+use quorate_host::config::EffectiveConfig;
 use quorate_host::data_dir::{DataDir, NodeKind};
 use quorate_host::event_loop::{mailbox, Mailbox};
 use quorate_host::listen::ConnectionUsage;
@@ -24,7 +25,9 @@ use super::events::{self, PeerEvents, ShellEvent, WalEvents, MAILBOX_CAPACITY};
 use super::listeners::Services;
 use super::metrics::NodeMetrics;
 use super::recovery::{self, WalVerdict, PARTITIONS_DIR};
-use super::shell::{DiskMonitor, HostedReplicas, Lifecycle, ObserverSessions, PendingRequests, ReadThrottle, Shell};
+use super::shell::{
+    DiskMonitor, HostedReplicas, Lifecycle, LiveSettings, ObserverSessions, PendingRequests, ReadThrottle, Shell,
+};
 use crate::broker::{Backend, Broker};
 use crate::config::{ObserverLossSetting, ReadMode, ServerConfig};
 use crate::error::ServerError;
@@ -52,6 +55,7 @@ pub(super) struct Node {
 /// Builds the node. Call it on the core's runtime.
 pub(super) fn boot(
     config: &ServerConfig,
+    effective: EffectiveConfig,
     tls: Option<NodeTls>,
     security: Security,
     client_connections: ConnectionUsage,
@@ -113,7 +117,7 @@ pub(super) fn boot(
     });
     let mut transport = TransportConfig::new(config.cluster(), config.node(), data_dir.incarnation());
     transport.tls = tls;
-    transport.snapshot_bytes_per_second = config.snapshot_bytes_per_second;
+    transport.copy_throttle.set_transfer_rate(config.snapshot_bytes_per_second);
     let limits = StagingLimits {
         space_level: Arc::clone(&space_level),
         reserve: config.disk_thresholds().soft_bytes,
@@ -132,15 +136,17 @@ pub(super) fn boot(
     let degraded_after = Duration::from_millis(config.degraded_after_ms);
     let throttle = Throttle::new(config.catch_up_bytes_per_second, degraded_after, clock.now());
     let (group_lag, lag_samples) = tokio::sync::watch::channel(Vec::new());
+    let (client_limits, tail_cache_bytes) = (config.client_limits(), config.memory().tail_cache_bytes);
     let mut shell = Shell {
         core,
         clock: Arc::clone(&clock),
         wal,
         transport: Transport::new(transport.clone(), Arc::clone(&peer_sink)),
         requests: PendingRequests::default(),
-        replicas: HostedReplicas::new(storage_ids, storage.clone(), key_index, incoming, config.tail_cache_bytes),
+        replicas: HostedReplicas::new(storage_ids, storage.clone(), key_index, incoming, tail_cache_bytes),
         observers: ObserverSessions::new(client_connections),
         read_throttle: ReadThrottle::new(throttle, Arc::clone(&catch_up), Arc::clone(&transport.copy_throttle)),
+        settings: LiveSettings::new(config.clone(), effective.clone(), client_limits.clone()),
         disk: DiskMonitor::new(gauge, space_level, verdict),
         lifecycle: Lifecycle::new(config.drain_timeout(), config.shutdown_timeout()),
         directory_backup: DirectoryBackup::start(config.data_dir.clone()).map_err(no_thread)?,
@@ -166,8 +172,8 @@ pub(super) fn boot(
         closing: shell.lifecycle.closing(),
         security,
     };
-    let broker = Arc::new(Broker::new(backend, config.client_limits()));
-    let replica = ReplicaService::new(Arc::clone(&broker), storage, data_dir.identity().disk, scrubber);
+    let broker = Arc::new(Broker::new(backend, client_limits));
+    let replica = ReplicaService::new(Arc::clone(&broker), storage, data_dir.identity().disk, scrubber, effective);
     let services = Services { broker, lag_samples, replica, transport, peer_sink, snapshot_receiver };
     Ok(Node { mailbox, shell, services, storage_thread, data_dir })
 }

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use quorate_host::config::{EffectiveConfig, LoadedConfig};
 use quorate_host::event_loop;
 use quorate_host::listen;
 use quorate_host::signals;
@@ -45,7 +46,8 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// Why it could not start or had to stop. [`ServerError::exit_code`] tells the supervisor whether a restart can help.
-pub fn run_node(config: ServerConfig, serve_kafka: fn(KafkaListener)) -> Result<(), ServerError> {
+pub fn run_node(loaded: LoadedConfig<ServerConfig>, serve_kafka: fn(KafkaListener)) -> Result<(), ServerError> {
+    let (config, effective) = (loaded.value, EffectiveConfig::new(loaded.settings));
     install_abort_hook();
     config.validate()?;
     if let Some(pid) = std::env::var(ENV_DIE_WITH).ok().and_then(|pid| pid.parse().ok()) {
@@ -67,7 +69,7 @@ pub fn run_node(config: ServerConfig, serve_kafka: fn(KafkaListener)) -> Result<
         .enable_all()
         .build()
         .map_err(|e| ServerError::io("cannot start the client threads", e))?;
-    let result = runtime.block_on(run(config, client_io.handle().clone(), serve_kafka));
+    let result = runtime.block_on(run(config, effective, client_io.handle().clone(), serve_kafka));
     client_io.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     // Only peer connections and abandoned blocking reads remain.
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
@@ -77,7 +79,12 @@ pub fn run_node(config: ServerConfig, serve_kafka: fn(KafkaListener)) -> Result<
     result
 }
 
-async fn run(config: ServerConfig, client_io: Handle, serve_kafka: fn(KafkaListener)) -> Result<(), ServerError> {
+async fn run(
+    config: ServerConfig,
+    effective: EffectiveConfig,
+    client_io: Handle,
+    serve_kafka: fn(KafkaListener),
+) -> Result<(), ServerError> {
     let (tls, security) = (config.load_tls()?.log_warnings(), config.load_security()?);
     let (clients, kafka) = {
         // A socket belongs to the runtime in which it was opened.
@@ -95,7 +102,7 @@ async fn run(config: ServerConfig, client_io: Handle, serve_kafka: fn(KafkaListe
         tokio::spawn(telemetry::monitor_certificates(tls.clone()));
     }
     let boot::Node { mailbox, mut shell, services, storage_thread, mut data_dir } =
-        boot::boot(&config, tls.clone(), security.clone(), clients.usage())?;
+        boot::boot(&config, effective, tls.clone(), security.clone(), clients.usage())?;
     if let Some(incoming) = kafka {
         let _runtime = client_io.enter();
         let (broker, config, tls) = (Arc::clone(&services.broker), config.clone(), tls.clone());

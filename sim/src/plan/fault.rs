@@ -225,6 +225,8 @@ pub enum Fault {
         /// Destination node.
         to: Target,
     },
+    /// An operator scales the cluster (M6).
+    Scale(ScalingOperation),
     /// The host is permanently lost, with its disk and its supervisor (M2).
     LoseHost {
         /// The affected host.
@@ -288,4 +290,17 @@ pub enum Fault {
         /// The affected host.
         target: Target,
     },
+}
+
+/// What the operator does in [`Fault::Scale`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScalingOperation {
+    /// Lowers `leader_balance_delay_s`, so that leaders are evened out within the run.
+    BalanceLeadersSoon,
+    /// Starts a rebalance.
+    Rebalance,
+    /// Starts the removal of a node.
+    Remove(Target),
+    /// Cancels the running task.
+    Cancel,
 }

@@ -31,6 +31,7 @@ mod recreate_topic;
 mod repair;
 mod replica_move;
 mod resume;
+mod scaling;
 mod slow_links;
 mod sole_survivor;
 mod suspend;
@@ -43,7 +44,7 @@ use std::time::Duration;
 
 pub use consumers::{Consumers, Exit, GroupAction, GroupOperation};
 pub(crate) use failovers::IN_FLIGHT;
-pub use fault::{Fault, JointFailure, Target};
+pub use fault::{Fault, JointFailure, ScalingOperation, Target};
 use quorate_consensus::replica::ObserverLoss;
 
 use crate::model::data_node::KEYS_IN_MEMORY;
@@ -112,6 +113,8 @@ pub enum Mode {
     Groups,
     /// Consumer groups run in the scenario of another mode.
     GroupsMixed,
+    /// An operator rebalances the cluster and removes a node.
+    Scaling,
     /// Hours without faults. Not part of the rotation; selected by `--quiet`.
     Quiet,
     /// Clocks drift beyond their bound. Invariants that need no clock must still hold.
@@ -122,7 +125,7 @@ type Draw = fn(&mut SimRng) -> Plan;
 
 impl Mode {
     /// All modes that inject faults. The order determines which mode a seed runs.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 31] = [
         Self::Generic,
         Self::VoterRestart,
         Self::PowerLoss,
@@ -153,6 +156,7 @@ impl Mode {
         Self::SlowLinks,
         Self::Groups,
         Self::GroupsMixed,
+        Self::Scaling,
     ];
 
     /// Returns the mode's name, its plan generator and its required coverage.
@@ -193,6 +197,7 @@ impl Mode {
             Self::SlowLinks => ("slow-links", slow_links::draw, slow_links::REQUIRED_COVERAGE),
             Self::Groups => ("groups", groups::draw, groups::REQUIRED_COVERAGE),
             Self::GroupsMixed => ("groups-mixed", groups_mixed::draw, groups_mixed::REQUIRED_COVERAGE),
+            Self::Scaling => ("scaling", scaling::draw, scaling::REQUIRED_COVERAGE),
             Self::Quiet => ("quiet", |_| quiet::plan(Duration::from_secs(60), quiet::BackgroundLoad::None), &[]),
             Self::ClockDrift => ("clock-drift", clock_drift::draw, clock_drift::REQUIRED_COVERAGE),
         }

@@ -70,6 +70,7 @@ impl<P: Policy> World<P> {
         self.check_resolved();
         self.check_caught_up();
         self.check_members();
+        self.check_scaling();
         self.check_consumers();
         self.check_access_converged();
         let result = match self.mode {

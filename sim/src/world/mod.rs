@@ -140,9 +140,13 @@ fn timing_of(mode: Mode) -> Timing {
     let (ms, usual) = (Duration::from_millis, Timing::default());
     let repairs = Timing { repair_after: ms(1_500), ..usual.clone() };
     match mode {
-        Mode::Repair | Mode::JointConsensus | Mode::Corruption | Mode::Move | Mode::BreakGlass | Mode::SoleSurvivor => {
-            repairs
-        }
+        Mode::Repair
+        | Mode::JointConsensus
+        | Mode::Corruption
+        | Mode::Move
+        | Mode::Scaling
+        | Mode::BreakGlass
+        | Mode::SoleSurvivor => repairs,
         Mode::Rebuild => Timing { lease: ms(4_000), lease_renew: ms(2_000), permit_valid: ms(2_000), ..repairs },
         _ => usual,
     }

@@ -175,6 +175,7 @@ impl<P: Policy> World<P> {
         let mut result = checkers.directory.at(now, id, directory).and(checkers.audit.at(now, id, directory));
         let denials = directory.audit().chain(quorate_proto::v1::AuditChain::Denials).last_id();
         coverage.add("directories with audited refusals", u64::from(denials > 0));
+        result = result.and(crate::checker::observers::placement::check(now, directory));
         result = result.and(checkers.access.applied(now, directory.access_policy()));
         for partition in directory.partitions().values() {
             for permit in partition.open_permits.iter().chain(&partition.newest_permit) {

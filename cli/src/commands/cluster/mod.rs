@@ -1,4 +1,5 @@
-//! `quorate cluster`: creates a cluster's files, checks its health, finalizes an upgrade, and accepts a clock jump.
+//! `quorate cluster`: creates a cluster's files, checks its health, rebalances it, finalizes an upgrade, and accepts a
+//! clock jump.
 
 pub mod health;
 mod init;
@@ -20,6 +21,8 @@ pub enum ClusterCommand {
     Init(init::InitArgs),
     /// Check that all processes are up, and all partitions are served and fully replicated
     Health(health::HealthArgs),
+    /// Even out replicas and leaders over the data nodes
+    Rebalance(super::scaling::RebalanceArgs),
     /// Finish an upgrade by raising the feature level; this cannot be undone
     #[command(after_help = "\
 Until then, the cluster writes nothing that the older version cannot read, so you can downgrade
@@ -41,6 +44,7 @@ pub async fn run(command: ClusterCommand, global: &GlobalArgs, output: &Output) 
     match command {
         ClusterCommand::Init(args) => init::run(&args, global, output),
         ClusterCommand::Health(args) => health::run(&args, global, output).await,
+        ClusterCommand::Rebalance(args) => super::scaling::rebalance(&args, global, output).await,
         ClusterCommand::Finalize => finalize(global, output).await,
         ClusterCommand::AcceptTime { plan } => accept_time(plan.as_deref(), global, output).await,
     }

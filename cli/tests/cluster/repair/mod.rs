@@ -4,12 +4,11 @@
 mod sole_survivor;
 mod verify;
 
-use quorate_chaos::audit::{end_offsets, read_back};
 use quorate_chaos::cluster::process::ProcessId;
 use quorate_chaos::cluster::{Cluster, ClusterView, RestartGuard};
-use quorate_chaos::workload::{LoadSpec, OpenLoop};
 use serde_json::Value;
 
+use crate::common::audited_load::under_load;
 use crate::common::{self, cluster, pipe, quorate, runtime, until, CommandOutput};
 
 fn describe(cluster: &Cluster) -> Value {
@@ -64,30 +63,6 @@ fn kill_starting_supervisors(cluster: &Cluster, id: u64, running: [ProcessId; 2]
         }
         others.is_empty().then_some(())
     });
-}
-
-/// Publishes while `act` runs, and audits every record afterwards.
-fn under_load(cluster: &mut Cluster, run: u64, act: impl FnOnce(&mut Cluster)) {
-    let runtime = runtime();
-    let (client, load, from) = runtime.block_on(async {
-        let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        let from = end_offsets(&client, "safe").await.unwrap_or_else(|e| panic!("{e}"));
-        let topic = "safe".to_owned();
-        let shape = LoadSpec::one_producer(topic, run, 300);
-        let load = OpenLoop::start(&client, shape, 300.0, None).await.unwrap_or_else(|e| panic!("{e}"));
-        (client, load, from)
-    });
-    act(cluster);
-    let (audit, findings) = runtime.block_on(async {
-        let progress = load.stop().await.unwrap_or_else(|e| panic!("{e}"));
-        assert!(progress.failures.is_empty(), "no request fails: {:?}", progress.failures);
-        let mut ledger = progress.ledger;
-        let reached_end = read_back(&client, "safe", &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
-        assert!(reached_end, "not everything could be read back");
-        ledger.close(reached_end)
-    });
-    println!("{audit:?}");
-    assert!(audit.is_clean() && audit.acknowledged > 0, "{audit:?}\n{findings:?}");
 }
 
 fn pay(cluster: &Cluster, key: &str, payment: &[u8]) -> CommandOutput {

@@ -140,6 +140,7 @@ fn sample(method: &str, described: &v1::TopicDescription, task: u64) -> (Bytes, 
         "Log.Resolve" => forbidden!(v1::ResolveRequest { partition, idempotency_key: id }),
         "Log.DescribeProducer" => forbidden!(v1::DescribeProducerRequest { partition, producer_id: id }),
         "Replica.Verify" => forbidden!(v1::VerifyRequest { partition }),
+        "Replica.DescribeConfig" | "Directory.DescribeConfig" => forbidden!(v1::DescribeConfigRequest {}),
         "Replica.Metrics" => forbidden!(v1::MetricsRequest {}),
         "Offsets.Claim" => {
             let grant = Some(v1::Grant { epoch: 99, ..Default::default() });
@@ -174,6 +175,9 @@ fn sample(method: &str, described: &v1::TopicDescription, task: u64) -> (Bytes, 
         "Admin.ReplaceReplica" => {
             forbidden!(v1::ReplaceReplicaRequest { topic, from_node: node.clone(), to_node: node })
         }
+        "Admin.Rebalance" => forbidden!(v1::RebalanceRequest {}),
+        "Admin.RemoveNodes" => forbidden!(v1::RemoveNodesRequest { nodes: vec![node] }),
+        "Admin.SetConfig" => forbidden!(v1::SetConfigRequest { key: "log_filter".to_owned() }),
         "Admin.CancelTask" => forbidden!(v1::CancelTaskRequest { task }),
         "Admin.BreakGlass" => forbidden!(v1::BreakGlassRequest { topic, node }),
         "Admin.RebuildDirectory" => forbidden!(v1::RebuildDirectoryRequest {}),

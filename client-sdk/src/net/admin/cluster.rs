@@ -229,7 +229,7 @@ impl Admin {
         .await
     }
 
-    /// Cancels a membership change while the new replica is still a learner.
+    /// Cancels a rebalance, a removal of nodes, or a membership change whose new replica is still a learner.
     ///
     /// # Errors
     /// As [`Self::describe_task`]; `REFUSED_UNSAFE` if the replica is being promoted or the task has finished.

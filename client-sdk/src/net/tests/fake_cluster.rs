@@ -364,6 +364,13 @@ impl directory_server::Directory for Observer {
         Err(Status::unimplemented("no test asks for it"))
     }
 
+    async fn describe_config(
+        &self,
+        _: Request<v1::DescribeConfigRequest>,
+    ) -> Result<Response<v1::DescribeConfigResponse>, Status> {
+        Err(Status::unimplemented("no test asks for it"))
+    }
+
     async fn list_tasks(&self, _: Request<v1::ListTasksRequest>) -> Result<Response<v1::ListTasksResponse>, Status> {
         Err(Status::unimplemented("no test asks for it"))
     }
@@ -401,6 +408,18 @@ impl admin_server::Admin for Observer {
         state.created.push(request.topic.clone());
         let name = request.topic;
         Ok(Response::new(v1::TopicDescription { name, partitions: request.partitions, ..Default::default() }))
+    }
+
+    async fn rebalance(&self, _: Request<v1::RebalanceRequest>) -> Result<Response<v1::ScalingResponse>, Status> {
+        Err(Status::unimplemented("no test asks for it"))
+    }
+
+    async fn remove_nodes(&self, _: Request<v1::RemoveNodesRequest>) -> Result<Response<v1::ScalingResponse>, Status> {
+        Err(Status::unimplemented("no test asks for it"))
+    }
+
+    async fn set_config(&self, _: Request<v1::SetConfigRequest>) -> Result<Response<v1::SetConfigResponse>, Status> {
+        Err(Status::unimplemented("no test asks for it"))
     }
 
     async fn alter_topic(&self, _: Request<v1::AlterTopicRequest>) -> Result<Response<v1::TopicDescription>, Status> {

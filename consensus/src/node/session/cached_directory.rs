@@ -1,5 +1,5 @@
 //! The node's copy of the directory. The observers rebuild theirs from it if all of them lose it (protocol M5), and it
-//! brings the access policy to the node (A2).
+//! brings the access policy (A2) and the cluster settings to the node.
 
 use std::sync::Arc;
 
@@ -73,6 +73,7 @@ impl CachedDirectory {
         if new.policy_version > self.enforced {
             out.push(NodeEffect::AccessPolicy(Arc::clone(directory.access_policy())));
         }
+        out.push(NodeEffect::Settings(directory.settings().clone()));
         out.push(NodeEffect::StoreDirectory(new.snapshot.clone()));
         *self = Self { enforced: new.policy_version, ..new };
     }

@@ -4,6 +4,7 @@
 //! - `topics`: create, alter, delete and restore topics.
 //! - `leaders`: hand off, pin and drain.
 //! - `replicas`: replace a replica, or cancel the task.
+//! - `scaling`: rebalance, and remove nodes. `settings`: change cluster settings.
 //! - `break_glass`, `rebuild`, `accept_time`: recovery operations.
 //! - `access`: change users, roles and rules.
 //! - `feature_level`: finalize an upgrade.
@@ -20,6 +21,8 @@ mod lookup;
 pub mod plan_token;
 pub mod rebuild;
 mod replicas;
+pub mod scaling;
+mod settings;
 pub mod topics;
 
 use quorate_proto::ids::{OperationId, Ticket};
@@ -98,6 +101,11 @@ impl AdminHandler<'_> {
             AdminRequest::Unpin { topic, partition } => leaders::unpin(ctx, call, (&topic, partition)),
             AdminRequest::ReplaceReplica { topic, partition, from, to } => {
                 replicas::replace(ctx, call, (&topic, partition), &from, &to)
+            }
+            AdminRequest::Scale { remove, planned_moves } => scaling::begin(ctx, call, &remove, planned_moves),
+            AdminRequest::SetConfig { key, value } => settings::set(ctx, call, key, value),
+            AdminRequest::CancelTask(task) if ctx.directory().scaling().task(task).is_some() => {
+                scaling::cancel(ctx, call, task)
             }
             AdminRequest::CancelTask(task) => replicas::cancel_task(ctx, call, task),
             AdminRequest::BreakGlass { topic, partition, node, plan } => {

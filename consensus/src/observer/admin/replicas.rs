@@ -34,7 +34,7 @@ pub fn replace<P: Policy>(
         return Err(Refusal::new(Reason::RefusedUnsafe, what, subject, action));
     }
     if !inputs.view.placement_candidates(directory, inputs.timing, inputs.now).any(|node| node == to) {
-        let what = "the target node is disconnected or draining, or its disk is failing or slow";
+        let what = "the target node is disconnected, draining or leaving, or its disk is failing or slow";
         return Err(Refusal::new(Reason::RefusedUnsafe, what, subject, "choose another node"));
     }
     directory.check_change(group, remove, to)?;
@@ -55,6 +55,10 @@ pub fn cancel_task<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, id: Tas
             None => "the task is already changing the membership, and will end shortly",
         };
         return Err(Refusal::new(Reason::RefusedUnsafe, what, subject, "no action is needed"));
+    }
+    if let Some(parent) = task.parent.map(TaskId::get) {
+        let what = format!("the move belongs to task {parent}, which would begin it again");
+        return Err(Refusal::new(Reason::RefusedUnsafe, what, subject, format!("run `quorate task cancel {parent}`")));
     }
     if let Some(what) = objection_to_cancelling(&ctx.inputs(), task.group) {
         let action = "wait until that partition is healthy (see `quorate why`), or let the task finish";

@@ -43,6 +43,12 @@ pub fn describe(request: &AdminRequest) -> AuditRecord {
         AdminRequest::ReplaceReplica { topic, partition, from, to } => {
             ("replica replace", label(topic, partition), format!("--from {from} --to {to}"))
         }
+        AdminRequest::Scale { remove, .. } if remove.is_empty() => {
+            ("cluster rebalance", "the cluster".to_owned(), "--execute".to_owned())
+        }
+        AdminRequest::Scale { remove, .. } => ("node remove", remove.join(" "), none()),
+        AdminRequest::SetConfig { key, value: Some(value) } => ("config set", key.clone(), value.clone()),
+        AdminRequest::SetConfig { key, value: None } => ("config unset", key.clone(), none()),
         AdminRequest::CancelTask(task) => ("task cancel", task.get().to_string(), none()),
         AdminRequest::BreakGlass { topic, partition, node, .. } => {
             ("partition break-glass", label(topic, partition), format!("--node {node}"))

@@ -98,6 +98,11 @@ impl Handoffs {
         })
     }
 
+    /// The number of handoffs in progress.
+    pub fn count(&self) -> usize {
+        self.running.len()
+    }
+
     /// Whether a handoff is in progress and can still succeed.
     pub fn is_on_track(&self, inputs: &DecisionInputs<'_>, group: GroupId) -> bool {
         self.running.get(&group).is_some_and(|handoff| {

@@ -4,6 +4,7 @@
 //! - `leases`: grants and renews leases.
 //! - `handoffs`: planned leadership transfers.
 //! - `repairs`: replaces lost replicas and drives membership changes.
+//! - `scaling`: drives rebalances and removals of nodes, and keeps the leaders even.
 //! - `scan`: chooses the partitions that a round examines.
 //!
 //! It also feeds the records in `outages`. All of this is soft state: a new observer leader starts from the directory.
@@ -12,7 +13,10 @@ mod elections;
 mod handoffs;
 mod leases;
 mod repairs;
+mod scaling;
 mod scan;
+
+use std::collections::BTreeSet;
 
 use quorate_proto::control::{FailoverTimings, Heartbeat, LastHeard, LeaseRequest, LeaseVerdict, Permit};
 use quorate_proto::ids::{DirectoryVersion, GroupId, LogIndex, NodeId, ReplicaId, Term, Ticket};
@@ -23,12 +27,14 @@ pub use self::handoffs::{HandoffRequest, Handoffs, HANDOFF_TIMEOUT};
 use self::leases::Leases;
 use self::repairs::Repairs;
 pub use self::repairs::REQUESTED_BY_OPERATOR;
+use self::scaling::{Movers, Scaler};
 use self::scan::ScanSchedule;
 use super::context::Context;
 use super::log::{AppliedCommand, Pending, Subject};
 use super::nodes::{acknowledge_heartbeat, Sessions};
 use super::outages::{Failovers, RecordBuilder, Stalls};
-use crate::arbiter::Arbiter;
+use crate::arbiter::{Arbiter, DecisionInputs};
+use crate::balance::Layout;
 use crate::directory::{Applied, CommandKind, Death};
 use crate::effect::ReadId;
 use crate::policy::Policy;
@@ -40,6 +46,7 @@ pub struct Controller {
     leases: Leases,
     handoffs: Handoffs,
     repairs: Repairs,
+    scaler: Scaler,
     scan: ScanSchedule,
     failovers: Failovers,
     stalls: Stalls,
@@ -54,12 +61,23 @@ impl Controller {
         &self.handoffs
     }
 
+    /// The placement from which a rebalance, or a removal of the nodes `leaving`, would start.
+    pub fn layout(&self, inputs: &DecisionInputs<'_>, leaving: &BTreeSet<NodeId>) -> Layout {
+        scaling::layout(inputs, leaving, &self.handoffs, &self.repairs)
+    }
+
+    /// What the running rebalance or removal waits for.
+    pub fn scaling_waits_for(&self) -> &str {
+        self.scaler.waits_for()
+    }
+
     // Leadership and rounds.
 
     pub fn on_leadership_gained<P: Policy>(&mut self, ctx: &mut Context<'_, P>, sessions: &Sessions) {
         self.elections = Elections::default();
         self.handoffs = Handoffs::default();
         self.repairs = Repairs::default();
+        self.scaler = Scaler::default();
         self.scan = ScanSchedule::default();
         self.failovers.on_leadership_gained(ctx.now);
         self.leases.replay_early_requests(ctx, sessions, self.elections.arbiter());
@@ -83,6 +101,8 @@ impl Controller {
         if full_scan {
             self.handoffs.begin_automatic(ctx, &mut self.elections);
             self.repairs.on_full_scan(ctx, &mut self.handoffs, &mut self.elections);
+            let Self { handoffs, elections, repairs, .. } = self;
+            self.scaler.on_full_scan(ctx, &mut Movers { handoffs, elections, repairs });
         }
     }
 
@@ -268,6 +288,7 @@ impl Controller {
             Pending::Permits { groups, .. } => self.elections.on_permits_settled(groups),
             Pending::Release(replica, term) => self.elections.on_release_settled(*replica, *term),
             Pending::MembershipChange(group) => self.repairs.on_proposal_settled(*group),
+            Pending::Scaling => self.scaler.on_proposal_settled(),
             Pending::Detached | Pending::Register(..) | Pending::Admin(_) | Pending::ConsumerGroup(_) => {}
         }
     }

@@ -55,6 +55,8 @@ impl Repairs {
     ) {
         let groups: Vec<GroupId> = ctx.directory().partitions().keys().copied().collect();
         let running = ctx.directory().partitions().values().filter(|p| p.change.is_some()).count();
+        // The moves of a rebalance have their own limit, and must not delay repairs.
+        let running = running.saturating_sub(ctx.directory().running_moves().count());
         let mut free_slots = MAX_CONCURRENT.saturating_sub(running + self.proposed.len());
         let restarting = self.nodes_about_to_restart(&ctx.inputs());
         for group in groups {
@@ -96,6 +98,11 @@ impl Repairs {
         self.proposed.remove(&group);
     }
 
+    /// Whether the partition was recently found not to fit on the node.
+    pub fn lacks_space(&self, group: GroupId, node: NodeId, now: BootTime) -> bool {
+        self.no_space.get(&(group, node)).is_some_and(|at| now.since(*at) < NO_SPACE_BACKOFF)
+    }
+
     /// Updates the loss timers, and returns the members that have been lost long enough to be replaced (M2).
     ///
     /// `leaving` does not count as lost, because a replica that is replaced on its own node stops reporting.
@@ -130,8 +137,7 @@ impl Repairs {
         restarting: &BTreeSet<NodeId>,
     ) -> Option<CommandKind> {
         let group = partition.group;
-        let no_space =
-            |node: NodeId| self.no_space.get(&(group, node)).is_some_and(|at| inputs.now.since(*at) < NO_SPACE_BACKOFF);
+        let no_space = |node: NodeId| self.lacks_space(group, node, inputs.now);
         overdue.into_iter().find_map(|(remove, found)| {
             check_removable(inputs, partition, remove).ok()?;
             let node = place_replacement(inputs, partition, remove, found, no_space)
@@ -149,11 +155,13 @@ impl Repairs {
         change: MembershipChange,
     ) -> ChangeStep {
         let (now, timeout) = (inputs.now, inputs.timing.repair_after);
-        let reason = inputs.directory.task(change.task).map(|task| task.reason.as_str());
+        let task = inputs.directory.task(change.task);
+        let reason = task.map(|task| task.reason.as_str());
         let learning = change.phase == ChangePhase::Learn;
         // A partition has one change at a time, and a repair takes precedence over moving a healthy replica (M4).
         let other_member_overdue = !self.overdue_members(inputs, partition, Some(change.remove)).is_empty();
-        let preempted = other_member_overdue && reason == Some(REQUESTED_BY_OPERATOR);
+        let is_planned = reason == Some(REQUESTED_BY_OPERATOR) || task.is_some_and(|task| task.parent.is_some());
+        let preempted = other_member_overdue && is_planned;
         // The learner is unreachable, quarantined, or has a log that the current leader never trusts (B2).
         let learner_lost = loss_reason(inputs, partition, change.add, change.node).is_some();
         // A replica that was only unreachable is kept if it returns before its replacement has caught up.

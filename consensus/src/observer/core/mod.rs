@@ -15,6 +15,7 @@ use super::admin::access::InitialAdmin;
 use super::admin::break_glass::{self, BreakGlassPlan};
 use super::admin::explain::Explainer;
 use super::admin::rebuild::{self, RebuildPlan};
+use super::admin::scaling;
 use super::admin::topics::{self, DeletionPlan, PurgeTimers};
 use super::config::{ObserverConfig, StartError};
 use super::context::SharedState;
@@ -24,6 +25,7 @@ use super::health::{DiskHealth, LeaderTransfer, RejoinBarrier};
 use super::log::DirectoryLog;
 use super::nodes::{ExitNotices, Registrar, Sessions};
 use crate::arbiter::ClusterView;
+use crate::balance::Layout;
 use crate::directory::Directory;
 use crate::effect::RecoveredLog;
 use crate::policy::{Policy, Production};
@@ -215,6 +217,21 @@ impl<P: Policy> ObserverCore<P> {
     /// reporting replicas.
     pub fn rebuild_plan(&self, now: BootTime) -> Result<RebuildPlan, Refusal> {
         rebuild::plan(&self.state, now, &self.sessions, &self.rejoin)
+    }
+
+    /// The placement from which a removal of these nodes would start, or a rebalance if there are none.
+    ///
+    /// # Errors
+    /// `NOT_LEADER`; `INVALID_ARGUMENT` for an unknown node; `REFUSED_UNSAFE` if the task may not begin.
+    pub fn scaling_layout(&self, now: BootTime, remove: &[String]) -> Result<Layout, Refusal> {
+        let leaving = scaling::check(&self.state, now, remove)?;
+        Ok(self.controller.layout(&self.state.inputs_at(now), &leaving))
+    }
+
+    /// What the running rebalance or removal waits for. Only the observer leader knows it.
+    #[must_use]
+    pub fn scaling_waits_for(&self) -> Option<&str> {
+        self.is_leading().then(|| self.controller.scaling_waits_for())
     }
 
     /// Previews the acceptance of a clock jump.

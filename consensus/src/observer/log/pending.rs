@@ -24,6 +24,8 @@ pub enum Pending {
     },
     /// A step of this partition's membership change.
     MembershipChange(GroupId),
+    /// A step of a rebalance or a removal.
+    Scaling,
     /// The release of a leader's term.
     Release(ReplicaId, Term),
     /// An update of this consumer group's members.

@@ -120,6 +120,11 @@ impl Registrar {
             return Err(Rejection::stale_incarnation(reason, known));
         }
         if let Err(refusal) = inputs.directory.check_registration(hello) {
+            let removed = inputs.directory.scaling().last_removal(hello.node).map(|removed| removed.incarnation);
+            let reuses_id = refusal.reason == Reason::StaleIncarnation && inputs.directory.node(hello.node).is_none();
+            if let Some(known) = removed.filter(|_| reuses_id) {
+                return Err(Rejection::stale_incarnation(refusal.message.clone(), known));
+            }
             return Err(Rejection::of_registration(ctx, hello, &refusal));
         }
         if let Some(other) = name_owner(&inputs, hello).filter(|_| ctx.is_leading()) {

@@ -31,7 +31,7 @@ async fn decoded_records_start_at_the_requested_offset() {
 
 #[tokio::test]
 async fn a_consumer_over_its_rate_waits_and_another_one_does_not() {
-    let node = node_with(ClientLimits { fetch: Quota { bytes_per_second: 1, max_bytes: 0 }, ..LIMITS });
+    let node = node_with(ClientLimits { fetch: Quota { bytes_per_second: 1, max_bytes: 0 }.into(), ..limits() });
     node.apply(0, &[b"a"]);
     node.fetch(fetch_from(0)).await.unwrap();
     let mut again = pin!(node.fetch(fetch_from(0)));

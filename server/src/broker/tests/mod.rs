@@ -30,16 +30,18 @@ use crate::storage::{Storage, StorageSettings};
 
 pub const CLUSTER: ClusterId = ClusterId(0xc1);
 
-const LIMITS: ClientLimits = ClientLimits {
-    principal: Quota { bytes_per_second: 4_000, max_bytes: 0 },
-    fetch: Quota { bytes_per_second: 0, max_bytes: 0 },
-    connection_publish_bytes: 1 << 20,
-    connection_response_bytes: 1 << 20,
-    // Enough for three small publishes.
-    node_request_bytes: 3 << 10,
-    node_response_bytes: 1 << 20,
-    stall_timeout: Duration::from_secs(30),
-};
+fn limits() -> ClientLimits {
+    ClientLimits {
+        principal: Quota { bytes_per_second: 4_000, max_bytes: 0 }.into(),
+        fetch: Quota { bytes_per_second: 0, max_bytes: 0 }.into(),
+        connection_publish_bytes: 1 << 20,
+        connection_response_bytes: 1 << 20,
+        // Enough for three small publishes.
+        node_request_bytes: 3 << 10,
+        node_response_bytes: 1 << 20,
+        stall_timeout: Duration::from_secs(30),
+    }
+}
 
 /// A node that hosts partition 0 of `orders`.
 pub struct Node {
@@ -57,7 +59,7 @@ fn access_from(host: u8) -> quorate_host::security::Access {
 }
 
 pub fn node() -> Node {
-    node_with(LIMITS)
+    node_with(limits())
 }
 
 fn node_with(limits: ClientLimits) -> Node {
@@ -132,7 +134,7 @@ impl Node {
 
     /// Fills the budget of queued publishes, except for one small publish.
     pub fn fill_publish_queue(&self) -> impl Sized {
-        self.broker.queued_publishes.try_acquire(LIMITS.node_request_bytes - 1_024).expect("the queue is empty")
+        self.broker.queued_publishes.try_acquire(limits().node_request_bytes - 1_024).expect("the queue is empty")
     }
 
     /// Whether the mailbox is empty although there is no memory left to queue another publish.

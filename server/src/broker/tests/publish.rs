@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn calls_beyond_the_window_of_their_connection_are_refused() {
-    let node = node_with(ClientLimits { connection_publish_bytes: 1_000, ..LIMITS });
+    let node = node_with(ClientLimits { connection_publish_bytes: 1_000, ..limits() });
     let publish = async |host| node.broker.publish(&node.principal(host), publish_of(batch(&[b"a"]))).await;
     let mut first = pin!(publish(1));
     assert!(futures::poll!(first.as_mut()).is_pending());

@@ -18,7 +18,8 @@ async fn only_the_principal_over_its_rate_is_refused_with_a_delay() {
 
 #[tokio::test]
 async fn a_principal_over_its_in_flight_limit_is_refused_until_answered() {
-    let node = node_with(ClientLimits { principal: Quota { bytes_per_second: 0, max_bytes: 4_000 }, ..LIMITS });
+    let node =
+        node_with(ClientLimits { principal: Quota { bytes_per_second: 0, max_bytes: 4_000 }.into(), ..limits() });
     let publish = || node.broker.publish(&node.caller, publish_of(batch(&[&[7; 2_400]])));
     for _ in 0..2 {
         let (_, refused) = tokio::join!(publish(), async {

@@ -50,6 +50,7 @@ impl Shell {
             NodeEffect::StoreDirectory(directory) => self.directory_backup.store(directory),
 
             // Clients.
+            NodeEffect::Settings(settings) => self.settings.apply(&settings, &mut self.read_throttle),
             NodeEffect::AccessPolicy(policy) => self.security.set_policy(policy),
             NodeEffect::PublishAnswer { ticket, result } => {
                 self.requests.answer_publish(ticket, result, self.clock.now(), |publish, result| {

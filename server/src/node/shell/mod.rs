@@ -21,6 +21,7 @@ mod observers;
 mod read_throttle;
 mod replicas;
 mod requests;
+mod settings;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub(super) use observers::ObserverSessions;
 pub(super) use read_throttle::ReadThrottle;
 pub(super) use replicas::HostedReplicas;
 pub(super) use requests::PendingRequests;
+pub(super) use settings::LiveSettings;
 
 use super::directory_backup::DirectoryBackup;
 use super::events::ShellEvent;
@@ -58,6 +60,7 @@ pub(super) struct Shell {
     pub replicas: HostedReplicas,
     pub observers: ObserverSessions,
     pub read_throttle: ReadThrottle,
+    pub settings: LiveSettings,
     pub disk: DiskMonitor,
     pub lifecycle: Lifecycle,
     pub directory_backup: DirectoryBackup,

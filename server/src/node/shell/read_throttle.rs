@@ -27,6 +27,12 @@ impl ReadThrottle {
         Arc::clone(&self.publishing_behind)
     }
 
+    /// Changes the configured rates of all catch-up reads and of each snapshot, in bytes per second.
+    pub fn set_max_rates(&mut self, catch_up: u64, snapshot: u64) {
+        self.throttle.set_max_rate(catch_up);
+        self.snapshots.set_transfer_rate(snapshot);
+    }
+
     /// Adjusts the limits if a sample is due.
     pub fn on_tick(&mut self, now: BootTime, load: PublishLoad) {
         let Some(limits) = self.throttle.sample(now, load) else { return };

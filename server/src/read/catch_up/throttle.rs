@@ -97,6 +97,11 @@ impl Throttle {
         }
     }
 
+    /// Changes the configured rate, in bytes per second. It applies from the next sample on.
+    pub fn set_max_rate(&mut self, max_rate: u64) {
+        self.max_rate = max_rate;
+    }
+
     /// Returns new limits if a sample is due.
     pub fn sample(&mut self, now: BootTime, load: PublishLoad) -> Option<ReadLimits> {
         let elapsed = now.since(self.sampled_at);

@@ -5,3 +5,4 @@ pub mod admin_calls;
 pub mod audit_log;
 pub mod directory_agreement;
 pub mod directory_rebuild;
+pub mod placement;

@@ -18,7 +18,7 @@ use crate::world::observer::{host as observer_host, id_of};
 use crate::world::{Event, World, NODES, OBSERVERS, TOPIC};
 
 impl<P: Policy> World<P> {
-    fn resolve_target(&self, target: Target) -> Host {
+    pub(super) fn resolve_target(&self, target: Target) -> Host {
         let leader = || {
             let serving = self.groups.first().and_then(|group| self.checkers.serving.holder(self.now, *group));
             serving.unwrap_or(NODES[0])
@@ -196,6 +196,7 @@ impl<P: Policy> World<P> {
                     self.request_move(NodeId(from), NodeId(to));
                 }
             }
+            Fault::Scale(operation) => self.scale(operation),
             Fault::LoseHost { target } => self.on_node(target, Self::lose_host),
             Fault::Corrupt { target, site: place, detect_after: found } => {
                 self.on_node(target, |world, id| world.corrupt(id, place, found))

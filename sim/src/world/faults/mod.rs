@@ -7,3 +7,4 @@ mod exit_notices;
 mod inject;
 pub(super) mod operator;
 mod recreate_topic;
+mod scaling;

@@ -155,10 +155,8 @@ impl<P: Policy> World<P> {
 
     /// Returns true if this mode checks membership changes at the end of the run.
     pub(crate) fn checks_membership(&self) -> bool {
-        {
-            use Mode::{BreakGlass, Corruption, JointConsensus, Move, Rebuild, Repair, SoleSurvivor};
-            matches!(self.mode, Repair | JointConsensus | Corruption | Move | Rebuild | BreakGlass | SoleSurvivor)
-        }
+        use Mode::{BreakGlass, Corruption, JointConsensus, Move, Rebuild, Repair, Scaling, SoleSurvivor};
+        matches!(self.mode, Repair | JointConsensus | Corruption | Move | Scaling | Rebuild | BreakGlass | SoleSurvivor)
     }
 
     /// Returns true if no replica's configuration can elect a leader, which needs an operator (B2).
@@ -185,7 +183,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Returns the newest directory on any observer.
-    fn newest_directory(&self) -> Option<&Directory> {
+    pub(crate) fn newest_directory(&self) -> Option<&Directory> {
         let directories = self.observers.values().filter_map(|o| o.process.as_ref().map(|p| p.core.directory()));
         directories.max_by_key(|directory| directory.version())
     }

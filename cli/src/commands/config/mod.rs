@@ -1,4 +1,6 @@
-//! `quorate config`: shows and validates a configuration.
+//! `quorate config`: shows and validates a configuration file. `cluster` reads and changes that of a running cluster.
+
+mod cluster;
 
 use std::process::ExitCode;
 
@@ -7,14 +9,17 @@ use quorate_host::config::{LoadedTls, Setting};
 use serde_json::{json, Value};
 
 use crate::support::error::{print_stderr, CliError, Exit};
+use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
 use crate::support::process_config::{config_error, flags, ProcessArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Print every effective value and its source
+    #[command(flatten)]
+    Cluster(cluster::ClusterConfigCommand),
+    /// Print every value of a configuration file, with defaults and environment variables applied
     Show(ConfigArgs),
-    /// Validate a configuration
+    /// Validate a configuration file
     Lint(ConfigArgs),
 }
 
@@ -33,12 +38,14 @@ enum ProcessKind {
     Observer,
 }
 
-pub fn run(command: &ConfigCommand, output: &Output) -> Result<ExitCode, CliError> {
-    let (ConfigCommand::Show(args) | ConfigCommand::Lint(args)) = command;
+pub fn run(command: &ConfigCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    let args = match command {
+        ConfigCommand::Cluster(command) => return super::block_on(cluster::run(command, global, output)),
+        ConfigCommand::Show(args) | ConfigCommand::Lint(args) => args,
+    };
     let (settings, checked) = load(args)?;
-    match command {
-        ConfigCommand::Show(_) => show(&settings, output),
-        ConfigCommand::Lint(_) => {}
+    if matches!(command, ConfigCommand::Show(_)) {
+        show(&settings, output);
     }
     match checked {
         Err(text) => Err(CliError::usage(text)),
@@ -106,7 +113,7 @@ fn show(settings: &[Setting], output: &Output) {
 mod tests {
     #[test]
     fn the_reference_page_lists_every_key_with_its_default() {
-        let page = include_str!("../../../docs/reference/configuration.md");
+        let page = include_str!("../../../../docs/reference/configuration.md");
         let empty = tempfile::NamedTempFile::new().expect("a file");
         let server = crate::commands::server::load(empty.path(), &[]).expect("loads").settings;
         let observer = crate::commands::observer::load(empty.path()).expect("loads").settings;

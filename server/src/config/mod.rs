@@ -1,4 +1,6 @@
-//! The configuration of a data node, with its defaults.
+//! The configuration of a data node, with its defaults. `memory` derives the memory budgets from the host.
+
+mod memory;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -18,6 +20,7 @@ use quorate_proto::limits::IN_MEMORY_KEY_WINDOWS;
 use quorate_proto::names::{TopicName, DEFAULT_NAMESPACE};
 use serde::{Deserialize, Serialize};
 
+pub use self::memory::MemoryBudgets;
 use crate::error::ServerError;
 use crate::limits::{ClientLimits, Quota};
 use crate::read::catch_up::CatchUpSettings;
@@ -124,11 +127,13 @@ pub struct ServerConfig {
     pub log_format: LogFormat,
     /// Exit when the parent process exits. Used by `quorate dev`.
     pub die_with_parent: bool,
+    /// The memory from which the unset budgets are derived. Default: the host's, or the control group's limit.
+    pub memory_bytes: Option<u64>,
     /// Bytes of unanswered publishes per connection, across all its streams.
     pub connection_max_bytes: u64,
     /// Bytes of publishes, from all connections, that wait for the core. Large requests that are still being received
     /// get as much again. At the limit, sockets pause for up to 300 ms, and then requests are refused with `BUSY`.
-    pub queued_request_max_bytes: u64,
+    pub queued_request_max_bytes: Option<u64>,
     /// Bytes per second that one principal may publish to this node before it gets `QUOTA`. 0 = unlimited.
     pub principal_bytes_per_second: u64,
     /// Bytes of unanswered publishes that one principal may have before it gets `QUOTA`. 0 = unlimited.
@@ -140,15 +145,15 @@ pub struct ServerConfig {
     /// Bytes of unsent fetch responses on all connections. Responses get smaller as the limit is approached. Batches
     /// too large for that get as much again. When that is used up too, connections that have read nothing for 1 s are
     /// closed.
-    pub unsent_response_max_bytes: u64,
+    pub unsent_response_max_bytes: Option<u64>,
     /// A leader whose oldest uncommitted entry is this old refuses low-priority publishes. It refuses normal priority
     /// at twice this age, and core priority at four times.
     pub degraded_after_ms: u64,
     /// Total size of the tail caches, which keep the newest records of each led partition in memory.
-    pub tail_cache_bytes: u64,
+    pub tail_cache_bytes: Option<u64>,
     /// Size of the block cache for catch-up reads. Each MiB serves about ten readers. With more readers, or with
     /// records above 64 KiB, blocks are read more than once.
-    pub catch_up_cache_bytes: u64,
+    pub catch_up_cache_bytes: Option<u64>,
     /// Threads that read segments for catch-up reads. 0 = half of the CPUs, between 2 and 8.
     pub catch_up_threads: usize,
     /// Rate limit for all catch-up reads together. While publishing is behind, it backs off to as little as 16 MiB/s.
@@ -162,9 +167,9 @@ pub struct ServerConfig {
     /// Idempotency keys that all partitions on this node retain together. Each takes about 9 bytes of memory and 100
     /// bytes of disk. Topics that would need more are refused. Above the limit, the longest key windows shrink on all
     /// their replicas.
-    pub node_keys_max: u64,
+    pub node_keys_max: Option<u64>,
     /// Bytes that may be queued for the storage thread before publishes are refused with `BUSY`.
-    pub storage_queue_bytes: u64,
+    pub storage_queue_bytes: Option<u64>,
     /// A new segment starts once the current one reaches this size.
     pub segment_bytes: u64,
     /// Below this much free disk space, publishes are refused and leaders are handed off (protocol B5).
@@ -222,22 +227,23 @@ impl Default for ServerConfig {
             log_filter: String::from("info"),
             log_format: LogFormat::Text,
             die_with_parent: false,
+            memory_bytes: None,
             connection_max_bytes: 16 << 20,
-            queued_request_max_bytes: 32 << 20,
+            queued_request_max_bytes: None,
             principal_bytes_per_second: 0,
             principal_max_bytes: 0,
             consumer_bytes_per_second: 0,
             consumer_max_bytes: 32 << 20,
-            unsent_response_max_bytes: 64 << 20,
+            unsent_response_max_bytes: None,
             degraded_after_ms: 400,
-            tail_cache_bytes: 64 << 20,
-            catch_up_cache_bytes: 128 << 20,
+            tail_cache_bytes: None,
+            catch_up_cache_bytes: None,
             catch_up_threads: 0,
             catch_up_bytes_per_second: 512 << 20,
             client_threads: 0,
             keys_in_memory: NodeLimits::default().partition_keys_in_memory,
-            node_keys_max: NodeLimits::default().node_keys_max,
-            storage_queue_bytes: NodeLimits::default().node_storage_backlog_bytes,
+            node_keys_max: None,
+            storage_queue_bytes: None,
             segment_bytes: 64 << 20,
             disk_soft_bytes: thresholds.soft_bytes,
             disk_hard_bytes: thresholds.hard_bytes,
@@ -270,7 +276,7 @@ impl ServerConfig {
         if self.keys_in_memory == 0 {
             errors.push("keys_in_memory must be at least 1".to_owned());
         }
-        if self.node_keys_max == 0 {
+        if self.node_keys_max == Some(0) {
             errors.push("node_keys_max must be at least 1".to_owned());
         }
         if self.name.is_empty() {
@@ -286,7 +292,7 @@ impl ServerConfig {
         if self.connection_max_bytes < 4 << 20 {
             errors.push("connection_max_bytes must be at least 4 MiB (one batch)".to_owned());
         }
-        if self.queued_request_max_bytes < 8 << 20 {
+        if self.memory().queued_request_max_bytes < 8 << 20 {
             errors.push("queued_request_max_bytes must be at least 8 MiB (two batches)".to_owned());
         }
         if self.degraded_after_ms == 0 {
@@ -371,6 +377,12 @@ impl ServerConfig {
         Timing::default()
     }
 
+    /// The memory budgets: the configured ones, and shares of the memory for the others.
+    #[must_use]
+    pub fn memory(&self) -> MemoryBudgets {
+        MemoryBudgets::of(self)
+    }
+
     /// The limits for the node's core.
     #[must_use]
     pub fn limits(&self) -> NodeLimits {
@@ -378,8 +390,8 @@ impl ServerConfig {
             disk_thresholds: self.disk_thresholds(),
             degraded_after: Duration::from_millis(self.degraded_after_ms),
             partition_keys_in_memory: self.keys_in_memory,
-            node_keys_max: self.node_keys_max,
-            node_storage_backlog_bytes: self.storage_queue_bytes,
+            node_keys_max: self.memory().node_keys_max,
+            node_storage_backlog_bytes: self.memory().storage_queue_bytes,
             node_keys_in_memory: self.keys_in_memory.saturating_mul(IN_MEMORY_KEY_WINDOWS),
             node_retained_log_bytes: match self.wal_size {
                 WalSize::Production => NodeLimits::default().node_retained_log_bytes,
@@ -394,12 +406,13 @@ impl ServerConfig {
     #[must_use]
     pub fn client_limits(&self) -> ClientLimits {
         ClientLimits {
-            principal: Quota { bytes_per_second: self.principal_bytes_per_second, max_bytes: self.principal_max_bytes },
-            fetch: Quota { bytes_per_second: self.consumer_bytes_per_second, max_bytes: 0 },
+            principal: Quota { bytes_per_second: self.principal_bytes_per_second, max_bytes: self.principal_max_bytes }
+                .into(),
+            fetch: Quota { bytes_per_second: self.consumer_bytes_per_second, max_bytes: 0 }.into(),
             connection_publish_bytes: self.connection_max_bytes,
             connection_response_bytes: self.consumer_max_bytes,
-            node_request_bytes: self.queued_request_max_bytes,
-            node_response_bytes: self.unsent_response_max_bytes,
+            node_request_bytes: self.memory().queued_request_max_bytes,
+            node_response_bytes: self.memory().unsent_response_max_bytes,
             stall_timeout: Duration::from_millis(self.client_stall_timeout_ms),
         }
     }
@@ -421,7 +434,7 @@ impl ServerConfig {
     pub fn catch_up(&self) -> CatchUpSettings {
         CatchUpSettings {
             threads: thread_count(self.catch_up_threads, 2),
-            cache_bytes: self.catch_up_cache_bytes,
+            cache_bytes: self.memory().catch_up_cache_bytes,
             bytes_per_second: self.catch_up_bytes_per_second,
         }
     }

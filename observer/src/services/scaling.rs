@@ -1,0 +1,53 @@
+//! The calls that preview and start a rebalance or a removal of nodes (protocol M6).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_consensus::balance::Preview;
+use quorate_consensus::observer::event::AdminRequest;
+use quorate_host::security::Access;
+use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::v1;
+use tokio::sync::Mutex;
+
+use super::directory::parse_operation_id;
+use super::{tasks, DirectoryService};
+
+/// Admits one preview at a time. A preview of thousands of partitions takes a CPU for about a second.
+pub(super) type PreviewLock = Arc<Mutex<()>>;
+
+impl DirectoryService {
+    /// Removes the nodes `remove`, or rebalances if there are none. A task begins only if its preview succeeds.
+    pub(super) async fn scale(
+        &self,
+        access: &Access,
+        remove: Vec<String>,
+        execute: bool,
+        operation_id: &Bytes,
+    ) -> Result<v1::ScalingResponse, Refusal> {
+        let operation = parse_operation_id("the cluster", operation_id)?;
+        let mut response = v1::ScalingResponse::default();
+        // The preview of a retry would be refused, because the task is already running.
+        let is_retry = self.core.query(move |core, _, _| core.directory().has_applied_operation(operation)).await?;
+        if !is_retry || !execute {
+            Preview { nodes: response.nodes, moves: response.moves } = self.preview(remove.clone()).await?;
+        }
+        if execute {
+            let request = Box::new(AdminRequest::Scale { remove, planned_moves: response.moves });
+            self.core.admin(access, AdminRequest::Idempotent { operation, request }).await?;
+            response.task = self.core.query(|core, _, _| tasks::newest_scaling(core)).await?;
+        }
+        Ok(response)
+    }
+
+    async fn preview(&self, remove: Vec<String>) -> Result<Preview, Refusal> {
+        let running = Arc::clone(&self.previews).lock_owned().await;
+        let layout = self.core.query(move |core, _, now| core.scaling_layout(now, &remove)).await?;
+        let layout = layout.map_err(|refusal| self.core.with_leader_address(refusal))?;
+        // The event loop must keep renewing leases.
+        let preview = tokio::task::spawn_blocking(move || (layout.preview(), running).0).await;
+        let stopping =
+            |_| Refusal::new(Reason::Busy, "the observer is stopping", self.core.subject(), "repeat the call");
+        preview.map_err(stopping)?
+    }
+}
