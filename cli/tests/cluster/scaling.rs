@@ -42,7 +42,11 @@ fn wait_until_healthy(cluster: &Cluster) {
 fn stop(cluster: &Cluster, role: &str, id: u64) {
     let find = || async {
         let view = ClusterView::new(&cluster.client().await.ok()?);
-        if role == "server" { view.supervisor(id).await.ok() } else { view.pid(role, id).await.ok() }
+        if role == "server" {
+            view.supervisor(id).await.ok()
+        } else {
+            view.pid(role, id).await.ok()
+        }
     };
     let process = until("its process", || runtime().block_on(find()).filter(|process| process.is_alive()));
     process.signal(Signal::TERM).expect("our process");

@@ -129,7 +129,9 @@ impl<P: Policy> World<P> {
         let forgot = self.mode == Mode::DiskRollback && report.role == Role::Quarantined;
         let excused =
             self.checks_membership() && (report.role == Role::Quarantined || node.known_corruption(group).is_some());
-        !report.learner && !report.suspect_log && !excused && !forgot
+        // A node that was down during its removal keeps its old replicas.
+        let removed = self.newest_directory().is_some_and(|directory| directory.scaling().was_removed(node.disk_id()));
+        !report.learner && !report.suspect_log && !excused && !forgot && !removed
     }
 
     fn check_slow_links(&mut self) {
