@@ -1,7 +1,7 @@
 //! The event loop of a node: a bounded mailbox, drained by the one thread that owns the core.
 //!
-//! On up to two CPUs, the same current-thread runtime serves the sockets and runs the loop, so a message is handled
-//! without a thread switch. The WAL and storage threads post to the mailbox. Any number of posts cause one wake-up.
+//! On up to two CPUs, the same current-thread runtime serves the peers' sockets and runs the loop, so a message is
+//! handled without a thread switch. All other threads post to the mailbox. Any number of posts cause one wake-up.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;

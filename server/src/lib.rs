@@ -14,6 +14,8 @@
 //! | thread | work |
 //! |---|---|
 //! | main | the event loop that runs the core; connections to peers and observers |
+//! | `shard-N` | the event loop of each further shard |
+//! | `peer-io` (several) | connections to peers, except on two CPUs |
 //! | `client-io` (several) | client connections and the broker, so that no client can stall the core |
 //! | WAL writer | group commit for all partitions |
 //! | `storage` | writes segments, key runs and checkpoints |

@@ -37,11 +37,14 @@ pub struct LaunchOptions {
     pub wal_size: String,
     /// Whether to pass `--secure`.
     pub secure: bool,
+    /// The value of `quorate dev --shards`. `None` leaves the number of shards to the nodes.
+    pub shards: Option<&'static str>,
 }
 
+/// The options of a test. Its nodes have different numbers of shards, whatever the machine's size.
 impl From<&Path> for LaunchOptions {
     fn from(binary: &Path) -> Self {
-        Self { binary: binary.to_owned(), wal_size: DEV_WAL_SIZE.to_owned(), secure: false }
+        Self { binary: binary.to_owned(), wal_size: DEV_WAL_SIZE.to_owned(), secure: false, shards: Some("3,2,1") }
     }
 }
 
@@ -52,6 +55,7 @@ pub struct Cluster {
     binary: PathBuf,
     wal_size: String,
     secure: bool,
+    shards: Option<&'static str>,
     ports: ReservedPorts,
     files: FileLayout,
     _temporary: Option<tempfile::TempDir>,
@@ -161,7 +165,7 @@ impl Cluster {
     }
 
     fn not_started(
-        LaunchOptions { binary, wal_size, secure }: LaunchOptions,
+        LaunchOptions { binary, wal_size, secure, shards }: LaunchOptions,
         files: FileLayout,
         temporary: Option<tempfile::TempDir>,
         restart_observers: &'static str,
@@ -171,6 +175,7 @@ impl Cluster {
             binary,
             wal_size,
             secure,
+            shards,
             ports,
             files,
             _temporary: temporary,
@@ -278,6 +283,7 @@ impl Cluster {
         command.arg("--wal-size").arg(&self.wal_size);
         command.arg("--nodes").arg(self.ports.ports.nodes.to_string());
         command.args(self.secure.then_some("--secure"));
+        command.args(self.shards.into_iter().flat_map(|shards| ["--shards", shards]));
         if let Some(networks) = &self.networks {
             command.arg("--hosts").arg(networks.hosts());
         }

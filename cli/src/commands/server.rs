@@ -73,6 +73,7 @@ fn child(args: &ProcessArgs) -> std::io::Result<ChildCommand> {
 pub fn effective(file: Option<&Path>, flags: &[(String, String)]) -> Result<LoadedConfig<ServerConfig>, ConfigError> {
     let mut loaded: LoadedConfig<ServerConfig> = load_layers(&layers(file, flags, OPTIONAL).with_process_env())?;
     loaded.value.memory().complete(&mut loaded.settings);
+    loaded.value.threads().complete(&mut loaded.settings);
     Ok(loaded)
 }
 

@@ -41,6 +41,9 @@ pub struct DevArgs {
     /// Write-ahead log size of the data nodes; `production` takes 3 GB of disk per node
     #[arg(long, default_value = "dev", value_parser = ["dev", "production"])]
     pub wal_size: String,
+    /// The number of shards of each data node, repeated if there are more nodes [default: by the number of CPUs]
+    #[arg(long, value_name = "N,...", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=16))]
+    pub shards: Vec<u32>,
     /// For each data node, the ID of a process in its network namespace (set by `quorate chaos`)
     #[arg(long, hide = true, value_delimiter = ',')]
     pub hosts: Vec<u32>,

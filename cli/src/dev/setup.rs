@@ -70,8 +70,10 @@ impl Setup {
             let tls = if args.secure { provision::tls_table(&files.certificates(&name)) } else { String::new() };
             fs::write(files.config(&name), text + &tls).map_err(|e| io("cannot write to", e))
         };
+        let mut shards = args.shards.iter().cycle().map(|count| format!("shards = {count}\n"));
         for id in 1..=ports.nodes {
-            write(format!("node-{id}"), node_config(&files, ports, cluster, id, &args.wal_size))?;
+            let config = node_config(&files, ports, cluster, id, &args.wal_size) + &shards.next().unwrap_or_default();
+            write(format!("node-{id}"), config)?;
         }
         let admin = if args.secure { format!("initial_admin = \"{}\"\n", provision::ADMIN) } else { String::new() };
         for id in 1..=NODES {
@@ -286,6 +288,7 @@ mod tests {
         DevArgs {
             data: data.to_path_buf(),
             nodes: NODES,
+            shards: Vec::new(),
             port_base: base,
             kafka_port: None,
             console_port: None,

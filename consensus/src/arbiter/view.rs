@@ -212,8 +212,12 @@ impl ClusterView {
     }
 
     /// Records a heartbeat. Returns the groups for which it changes something that elections depend on.
-    pub fn on_heartbeat(&mut self, node: NodeId, heartbeat: Heartbeat, now: BootTime) -> Vec<GroupId> {
-        let view = self.nodes.entry(node).or_default();
+    pub fn on_heartbeat(&mut self, node: NodeId, mut heartbeat: Heartbeat, now: BootTime) -> Vec<GroupId> {
+        let (view, shard) = (self.nodes.entry(node).or_default(), heartbeat.shard);
+        if !shard.is_primary() {
+            heartbeat.draining = view.draining;
+            heartbeat.degraded_peers.clone_from(&view.degraded_peers);
+        }
         let silent = view.session.is_some() && now.since(view.last_contact) >= self.suspect_after;
         if silent
             || !heartbeat.disk_ok
@@ -237,7 +241,7 @@ impl ClusterView {
             (heartbeat.degraded_peers, heartbeat.connection_limit_reached);
         if !heartbeat.partial && !heartbeat.delta {
             let hosted: BTreeSet<GroupId> = heartbeat.reports.iter().map(|report| report.group).collect();
-            view.reports.retain(|group, _| hosted.contains(group));
+            view.reports.retain(|group, _| hosted.contains(group) || !shard.owns(*group));
         }
         let mut changed = Vec::new();
         for report in heartbeat.reports {
@@ -255,7 +259,7 @@ impl ClusterView {
             }
         }
         if heartbeat.delta {
-            for (group, latest) in &mut view.reports {
+            for (group, latest) in view.reports.iter_mut().filter(|(group, _)| shard.owns(**group)) {
                 latest.refresh(now, heartbeat.sent);
                 if latest.report.serving {
                     self.last_served.insert(*group, now);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::control::Hello;
+use quorate_proto::control::{Hello, Shard};
 use quorate_proto::ids::{GroupId, NodeId};
 use quorate_proto::limits::{IN_MEMORY_KEY_WINDOWS, KEYS_IN_MEMORY, NODE_KEYS_MAX};
 
@@ -19,6 +19,8 @@ use crate::timing::Timing;
 pub struct NodeConfig {
     /// The node's identity, sent first in every session. Its incarnation is already durable (B1).
     pub hello: Hello,
+    /// The shard that this core is. [`Self::for_shard`] sets it.
+    pub shard: Shard,
     /// The observers that the shell holds sessions with.
     pub observers: Vec<NodeId>,
     /// The protocol's timeouts and intervals.
@@ -40,6 +42,20 @@ pub struct NodeConfig {
     pub observer_loss: ObserverLoss,
     /// Linearizable reads rely on the leader's lease and fence instead of a round trip to the majority (R1).
     pub lease_reads: bool,
+}
+
+impl NodeConfig {
+    /// Derives one shard's configuration from that of the whole node.
+    #[must_use]
+    pub fn for_shard(&self, shard: Shard) -> Self {
+        Self {
+            shard,
+            seed: self.seed.wrapping_add(shard.index() as u64),
+            limits: self.limits.per_shard(shard.count()),
+            cached_directory: if shard.is_primary() { self.cached_directory.clone() } else { Bytes::new() },
+            ..self.clone()
+        }
+    }
 }
 
 /// The limits of a data node's core, in bytes unless stated otherwise.
@@ -126,6 +142,27 @@ impl Default for NodeLimits {
             node_keys_in_memory: KEYS_IN_MEMORY * IN_MEMORY_KEY_WINDOWS,
             node_keys_max: NODE_KEYS_MAX,
             disk_thresholds: DiskThresholds::default(),
+        }
+    }
+}
+
+impl NodeLimits {
+    /// Divides the node-wide limits among `count` shards, but leaves each enough for one busy partition.
+    ///
+    /// Three limits stay whole. Each shard has `node_pending_bytes`, because that queue exists to keep its thread busy.
+    /// The storage queue and the idempotency keys are counted across the shards.
+    fn per_shard(&self, count: u32) -> Self {
+        let divide = |node: u64, partition: u64| (node / u64::from(count)).max(partition.min(node));
+        let divide_size = |node: usize, partition: usize| divide(node as u64, partition as u64) as usize;
+        let unflushed = (self.entry_bytes * self.unflushed_entries) as u64;
+        Self {
+            node_unflushed_bytes: divide(self.node_unflushed_bytes, unflushed),
+            node_checkpoint_bytes: divide(self.node_checkpoint_bytes, self.checkpoint_bytes),
+            node_retained_log_bytes: divide(self.node_retained_log_bytes, 0),
+            node_catch_up_log_bytes: divide(self.node_catch_up_log_bytes, 0),
+            node_cache_bytes: divide_size(self.node_cache_bytes, crate::replica::CACHE_BYTES),
+            node_keys_in_memory: divide_size(self.node_keys_in_memory, self.partition_keys_in_memory),
+            ..self.clone()
         }
     }
 }

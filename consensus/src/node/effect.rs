@@ -14,6 +14,7 @@ use quorate_proto::v1::{DescribeProducerResponse, Receipt};
 use crate::effect::{Note, PersistWrite};
 use crate::envelope::{Envelope, TrafficClass};
 use crate::node::offsets::OffsetsReport;
+use crate::node::shards::ShardSummary;
 use crate::partition::{KeyLocation, KeyStatus, KeyTable, ProducerInfo};
 use crate::space::BallastAction;
 
@@ -115,6 +116,8 @@ pub enum NodeEffect {
         /// The message.
         message: Box<SessionUp>,
     },
+    /// Pass this to the node's other shards.
+    ShardSummary(Box<ShardSummary>),
     /// The peers' addresses have changed.
     Peers(Vec<PeerInfo>),
     /// The answer to a `Publish`. `Ok` means committed, and applied on this replica.

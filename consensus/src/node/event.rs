@@ -15,6 +15,7 @@ use crate::node::config::StateMachineImage;
 use crate::node::effect::KeyLookupId;
 use crate::node::offsets::OffsetsRequest;
 use crate::node::retention::segments::SegmentSurvey;
+use crate::node::shards::ShardSummary;
 use crate::partition::{KeyBlock, KeyIndexResults};
 use crate::space::DiskSample;
 
@@ -234,6 +235,8 @@ pub enum NodeEvent {
     },
     /// The free space on the node's disks (B5). Send it before any other event, and then once a second.
     DiskSpaceMeasured(Vec<DiskSample>),
+    /// Another shard of this node has emitted a `ShardSummary`.
+    ShardSummary(Box<ShardSummary>),
     /// Asks the observers to move this node's leaders elsewhere (H2). The node keeps serving meanwhile.
     Drain,
     /// The node stops accepting publishes, and its remaining leaders resign.

@@ -9,6 +9,7 @@
 //!   ├ scheduler           which partitions need a tick, a report or work at the end of the iteration
 //!   ├ session             heartbeats, reports and lease requests to the observers
 //!   ├ peers               the other data nodes, and slow links to them
+//!   ├ shards              how events and limits are divided if the node runs several cores
 //!   ├ wal_health          WAL stalls and failures
 //!   ├ limits              node-wide bounds, and each partition's share of them
 //!   ├ time                cluster time and log time
@@ -44,6 +45,7 @@ mod refuse;
 pub mod retention;
 mod scheduler;
 mod session;
+pub mod shards;
 mod status;
 pub mod stored;
 mod time;

@@ -102,3 +102,31 @@ pub struct NodeStatus {
     /// Counters since the start.
     pub counters: NodeCounters,
 }
+
+impl NodeStatus {
+    /// Adds the state of another shard of the same node.
+    #[must_use]
+    pub fn merge(mut self, other: &Self) -> Self {
+        self.replicas += other.replicas;
+        self.leaders += other.leaders;
+        self.no_drain_target |= other.no_drain_target;
+        self.wal_age = self.wal_age.max(other.wal_age);
+        self.disk_ok &= other.disk_ok;
+        self.disk_space = self.disk_space.max(other.disk_space);
+        self.pending_bytes += other.pending_bytes;
+        self.quarantined.extend(&other.quarantined);
+        let (sum, more) = (&mut self.counters, &other.counters);
+        sum.admitted += more.admitted;
+        sum.committed += more.committed;
+        sum.refused += more.refused;
+        sum.proposed += more.proposed;
+        sum.applied += more.applied;
+        sum.duplicates += more.duplicates;
+        sum.elected += more.elected;
+        sum.released += more.released;
+        sum.misdirected += more.misdirected;
+        sum.key_window_shrinks += more.key_window_shrinks;
+        sum.stale_answers += more.stale_answers;
+        self
+    }
+}

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use quorate_proto::control::Shard;
 use quorate_proto::time::BootTime;
 
 use crate::timing::Timing;
@@ -12,8 +13,9 @@ use crate::timing::Timing;
 /// The state of the WAL, as far as its events show it.
 #[derive(Debug, Default)]
 pub(crate) struct WalHealth {
-    /// The newest sequence number of a token or a heartbeat.
-    seq: u64,
+    shard: Shard,
+    /// The number of tokens and heartbeats so far.
+    issued: u64,
     /// The token in the queue, and when it was issued. There is at most one.
     token: Option<(u64, BootTime)>,
     next_token: BootTime,
@@ -38,6 +40,10 @@ pub(crate) enum WalChange {
 }
 
 impl WalHealth {
+    pub(crate) fn new(shard: Shard) -> Self {
+        Self { shard, ..Self::default() }
+    }
+
     /// Issues the token for the next heartbeat, if that is due and the last token has returned.
     pub(crate) fn issue_token(&mut self, now: BootTime, timing: &Timing) -> Option<u64> {
         if now < self.next_token || self.poisoned {
@@ -66,10 +72,10 @@ impl WalHealth {
         self.next_token = self.next_token.min(now);
     }
 
-    /// The sequence number for the next heartbeat.
+    /// The sequence number for the next heartbeat. It identifies the shard ([`Shard::of_sequence`]).
     pub(crate) fn next_seq(&mut self) -> u64 {
-        self.seq += 1;
-        self.seq
+        self.issued += 1;
+        self.issued * u64::from(self.shard.count()) + self.shard.index() as u64
     }
 
     /// A token has returned. Returns false if it is not the one in the queue.

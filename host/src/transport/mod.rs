@@ -36,6 +36,7 @@ use quorate_consensus::envelope::{Envelope, TrafficClass};
 use quorate_proto::control::LastHeard;
 use quorate_proto::ids::{ClusterId, GroupId, Incarnation, NodeId, ReplicaId};
 use quorate_tls::NodeTls;
+use tokio::runtime::Handle;
 
 use crate::copy_throttle::CopyThrottle;
 use crate::net::dial;
@@ -212,18 +213,27 @@ pub struct Transport {
     config: Arc<TransportConfig>,
     sink: Arc<dyn PeerSink>,
     peers: BTreeMap<NodeId, peer::Peer>,
+    /// Runs the connections. `None` means the caller's runtime.
+    runtime: Option<Handle>,
 }
 
 impl Transport {
     /// A transport without peers; see [`Self::set_peers`].
     #[must_use]
     pub fn new(config: TransportConfig, sink: Arc<dyn PeerSink>) -> Self {
-        Self { config: Arc::new(config), sink, peers: BTreeMap::new() }
+        Self { config: Arc::new(config), sink, peers: BTreeMap::new(), runtime: None }
+    }
+
+    /// Runs the connections, with their HTTP/2 and TLS, on another runtime than the event loop's.
+    #[must_use]
+    pub fn on_runtime(self, runtime: Handle) -> Self {
+        Self { runtime: Some(runtime), ..self }
     }
 
     /// Replaces the set of peers, given with their `host:port`. The local node is ignored. Connections to unchanged
     /// peers are kept. Call it within the runtime.
     pub fn set_peers(&mut self, peers: impl IntoIterator<Item = (NodeId, String)>) {
+        let _runtime = self.runtime.as_ref().map(Handle::enter);
         let wanted: BTreeMap<NodeId, String> = peers.into_iter().filter(|(id, _)| *id != self.config.node).collect();
         self.peers.retain(|id, peer| wanted.get(id).is_some_and(|address| *address == *peer.address()));
         for (id, address) in wanted {
@@ -266,6 +276,7 @@ impl Transport {
         envelope: Envelope,
         parts: impl FnOnce() -> Result<Vec<SnapshotPart>, String> + Send + 'static,
     ) {
+        let _runtime = self.runtime.as_ref().map(Handle::enter);
         match self.peers.get_mut(&node) {
             Some(peer) => peer.send_snapshot(envelope, parts),
             None => self.sink.snapshot_sent(node, envelope.group, envelope.to, false),

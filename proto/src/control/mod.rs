@@ -9,6 +9,7 @@ mod members;
 mod observers;
 mod overload;
 mod retention;
+mod shard;
 mod stall;
 
 use bytes::Bytes;
@@ -24,6 +25,7 @@ pub use members::{Assignment, Assignments, ChangePhase, ChangeReport, Membership
 pub use observers::{LastHeard, LogIntegrity, ObserverIncarnation, ObserverInfo, RejoinInfo};
 pub use overload::OverloadLevel;
 pub use retention::{KeyWindowLimits, Retention, RetentionChange};
+pub use shard::Shard;
 pub use stall::{Stall, StallCause};
 
 /// Evidence that a replica's leadership has ended (protocol P1). Voters accept it only from a committed permit, or from
@@ -229,7 +231,9 @@ pub struct Heartbeat {
     pub disk_ok: bool,
     /// The node is being drained.
     pub draining: bool,
-    /// The node's replicas: all of them, unless `partial` or `delta` is set.
+    /// The sender. `reports` covers only its replicas. `draining` and `degraded_peers` count only from the primary.
+    pub shard: Shard,
+    /// The shard's replicas: all of them, unless `partial` or `delta` is set.
     pub reports: Vec<ReplicaReport>,
     /// `reports` holds only changed replicas, and says nothing about the others.
     pub partial: bool,

@@ -151,6 +151,8 @@ impl From<Heartbeat> for wire::Heartbeat {
             key_capacity: heartbeat.key_capacity,
             degraded_peers: heartbeat.degraded_peers.into_iter().map(NodeId::get).collect(),
             connection_limit_reached: heartbeat.connection_limit_reached,
+            shard: heartbeat.shard.index() as u32,
+            shards: heartbeat.shard.count(),
             guaranteed_keys_stored: heartbeat.guaranteed_keys_stored,
             incoming_snapshots: heartbeat
                 .incoming_snapshots
@@ -179,6 +181,8 @@ impl TryFrom<wire::Heartbeat> for Heartbeat {
             key_capacity: raw.key_capacity,
             degraded_peers: raw.degraded_peers.into_iter().map(NodeId).collect(),
             connection_limit_reached: raw.connection_limit_reached,
+            shard: crate::control::Shard::new(raw.shard, raw.shards.max(1))
+                .ok_or_else(|| ConvertError::new("Heartbeat", "shard", "not below the number of shards"))?,
             guaranteed_keys_stored: raw.guaranteed_keys_stored,
             incoming_snapshots: raw
                 .incoming_snapshots

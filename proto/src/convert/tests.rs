@@ -159,6 +159,7 @@ fn up() -> impl Strategy<Value = SessionUp> {
             key_capacity: n.0 / 2,
             degraded_peers: vec![NodeId(n.1)],
             connection_limit_reached: n.2.then_some(n.0),
+            shard: crate::control::Shard::of(GroupId(n.0), 5),
             guaranteed_keys_stored: n.0 / 3,
             incoming_snapshots: vec![(GroupId(n.1), n.0)],
         });

@@ -70,6 +70,21 @@ pub enum CoreRequest {
     },
 }
 
+impl CoreRequest {
+    /// The partition that it concerns.
+    #[must_use]
+    pub fn group(&self) -> GroupId {
+        match self {
+            Self::Publish { publish, .. } => publish.group,
+            Self::Offsets { request, .. } => request.group,
+            Self::Resolve { resolve, .. } => resolve.group,
+            Self::ReadLatest { group, .. } | Self::Outcome { group, .. } | Self::DescribeProducer { group, .. } => {
+                *group
+            }
+        }
+    }
+}
+
 /// Receives the outcome of a publish. The batch counts against its principal's quota until then.
 pub struct PublishReply {
     on_outcome: Box<dyn FnOnce(Result<Receipt, Refusal>) + Send>,

@@ -1,6 +1,7 @@
-//! The configuration of a data node, with its defaults. `memory` derives the memory budgets from the host.
+//! The configuration of a data node, with its defaults. `memory` and `threads` derive theirs from the host.
 
 mod memory;
+mod threads;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,6 +22,7 @@ use quorate_proto::names::{TopicName, DEFAULT_NAMESPACE};
 use serde::{Deserialize, Serialize};
 
 pub use self::memory::MemoryBudgets;
+pub use self::threads::ThreadCounts;
 use crate::error::ServerError;
 use crate::limits::{ClientLimits, Quota};
 use crate::read::catch_up::CatchUpSettings;
@@ -161,6 +163,10 @@ pub struct ServerConfig {
     pub catch_up_bytes_per_second: u64,
     /// Threads that serve client connections. 0 = half of the CPUs, between 1 and 8.
     pub client_threads: usize,
+    /// Event loops among which the partitions are divided, each with a storage thread. 0 = one per four CPUs, up to 16.
+    pub shards: u32,
+    /// Threads that serve the connections to other data nodes. 0 = one per shard.
+    pub peer_threads: usize,
     /// Idempotency keys that a partition keeps in memory. Older keys are looked up on disk. If all partitions together
     /// exceed three times this number, each gets a fair share.
     pub keys_in_memory: usize,
@@ -241,6 +247,8 @@ impl Default for ServerConfig {
             catch_up_threads: 0,
             catch_up_bytes_per_second: 512 << 20,
             client_threads: 0,
+            shards: 0,
+            peer_threads: 0,
             keys_in_memory: NodeLimits::default().partition_keys_in_memory,
             node_keys_max: None,
             storage_queue_bytes: None,
@@ -278,6 +286,9 @@ impl ServerConfig {
         }
         if self.node_keys_max == Some(0) {
             errors.push("node_keys_max must be at least 1".to_owned());
+        }
+        if self.shards > threads::MAX_SHARDS {
+            errors.push(format!("shards must be at most {}", threads::MAX_SHARDS));
         }
         if self.name.is_empty() {
             errors.push("name must not be empty".to_owned());
@@ -433,16 +444,16 @@ impl ServerConfig {
     #[must_use]
     pub fn catch_up(&self) -> CatchUpSettings {
         CatchUpSettings {
-            threads: thread_count(self.catch_up_threads, 2),
+            threads: self.threads().catch_up,
             cache_bytes: self.memory().catch_up_cache_bytes,
             bytes_per_second: self.catch_up_bytes_per_second,
         }
     }
 
-    /// Number of threads that serve client connections.
+    /// The numbers of threads: the configured ones, and shares of the CPUs for the others.
     #[must_use]
-    pub fn client_thread_count(&self) -> usize {
-        thread_count(self.client_threads, 1)
+    pub fn threads(&self) -> ThreadCounts {
+        ThreadCounts::of(self, std::thread::available_parallelism().map_or(1, usize::from))
     }
 
     /// The file systems that hold the data directory and the WAL. Directories that do not exist yet are left out.
@@ -516,14 +527,6 @@ impl ServerConfig {
     #[must_use]
     pub fn shutdown_timeout(&self) -> Duration {
         Duration::from_millis(self.shutdown_timeout_ms)
-    }
-}
-
-/// The configured number of threads. For 0: half of the CPUs, between `min` and 8.
-fn thread_count(configured: usize, min: usize) -> usize {
-    match configured {
-        0 => (std::thread::available_parallelism().map_or(1, usize::from) / 2).clamp(min, 8),
-        threads => threads,
     }
 }
 

@@ -1,9 +1,8 @@
 //! Builds a node: locks the data directory (protocol B1), recovers, starts the background threads, and assembles the
-//! shell and the services.
+//! shards and the services.
 
 use std::io::Write;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quorate_consensus::node::{NodeConfig, NodeCore, NodeEvent};
@@ -11,22 +10,25 @@ use quorate_consensus::replica::ObserverLoss;
 use quorate_host::clock::{Clock, SystemClock};
 use quorate_host::config::EffectiveConfig;
 use quorate_host::data_dir::{DataDir, NodeKind};
-use quorate_host::event_loop::{mailbox, Mailbox};
+use quorate_host::event_loop::Mailbox;
 use quorate_host::listen::ConnectionUsage;
 use quorate_host::security::Security;
 use quorate_host::space::DiskSpaceSampler;
 use quorate_host::tls::NodeTls;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
-use quorate_proto::control::Hello;
+use quorate_proto::control::{Hello, Shard};
 use quorate_proto::ids::{DirectoryVersion, NodeId};
+use tokio::runtime::Handle;
 
 use super::directory_backup::{self, DirectoryBackup};
-use super::events::{self, PeerEvents, ShellEvent, WalEvents, MAILBOX_CAPACITY};
+use super::events::{self, PeerEvents, ShellEvent, WalEvents};
 use super::listeners::Services;
+use super::mailboxes::Mailboxes;
 use super::metrics::NodeMetrics;
 use super::recovery::{self, WalVerdict, PARTITIONS_DIR};
 use super::shell::{
-    DiskMonitor, HostedReplicas, Lifecycle, LiveSettings, ObserverSessions, PendingRequests, ReadThrottle, Shell,
+    DiskMonitor, HostedReplicas, Lifecycle, LiveSettings, ObserverSessions, PendingRequests, Phase, ProcessDuties,
+    ReadThrottle, Shell, StatusBoard,
 };
 use crate::broker::{Backend, Broker};
 use crate::config::{ObserverLossSetting, ReadMode, ServerConfig};
@@ -35,7 +37,7 @@ use crate::grpc::ReplicaService;
 use crate::read::catch_up::{CatchUpReader, Throttle};
 use crate::storage::{
     self, IncomingTransfers, KeyIndex, ScrubSettings, SnapshotReceiver, StagingLimits, Storage, StorageIds,
-    StorageSettings,
+    StorageSettings, StorageThreads,
 };
 use crate::supervisor::{ENV_SUPERVISOR_HASH, INCARNATION_LINE};
 
@@ -44,21 +46,23 @@ const PANIC_EXIT_STATUS: i32 = -6;
 
 /// A node that is ready to run.
 pub(super) struct Node {
-    pub mailbox: Mailbox<ShellEvent>,
-    pub shell: Shell,
+    pub post: Mailboxes,
+    /// The primary first.
+    pub shards: Vec<(Mailbox<ShellEvent>, Shell)>,
     pub services: Services,
-    pub storage_thread: JoinHandle<()>,
+    pub storage_threads: StorageThreads,
     /// Holds the lock on the data directory.
     pub data_dir: DataDir,
 }
 
-/// Builds the node. Call it on the core's runtime.
+/// Builds the node. Call it on the primary shard's runtime. The connections to peers run on `peer_io`.
 pub(super) fn boot(
     config: &ServerConfig,
     effective: EffectiveConfig,
     tls: Option<NodeTls>,
     security: Security,
     client_connections: ConnectionUsage,
+    peer_io: &Handle,
 ) -> Result<Node, ServerError> {
     let no_thread = |error| ServerError::io("cannot start a thread", error);
     let ballast_released =
@@ -67,7 +71,8 @@ pub(super) fn boot(
         .map_err(|error| ServerError::data_dir(&config.data_dir, &error))?;
     report_incarnation(&data_dir);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-    let (post, mailbox) = mailbox(MAILBOX_CAPACITY);
+    let (shard_count, storage_ids) = (config.threads().shards, StorageIds::default());
+    let (post, mailboxes) = Mailboxes::new(shard_count, storage_ids.clone());
 
     // Recover.
     let wal_notices = Arc::new(WalEvents { post: post.clone(), data_dir: config.data_dir.clone() });
@@ -75,27 +80,28 @@ pub(super) fn boot(
     let wal = Arc::new(wal);
     let partitions = config.data_dir.join(PARTITIONS_DIR);
     let fresh = storage::groups(&partitions)?.is_empty() && recovered.groups.is_empty() && !verdict.log_lost;
-    let mut core = NodeCore::new(core_config(config, hello(config, &data_dir, fresh)?, &verdict), clock.now());
+    let node = core_config(config, hello(config, &data_dir, fresh)?, &verdict);
+    let mut cores: Vec<_> =
+        Shard::all(shard_count).map(|shard| NodeCore::new(node.for_shard(shard), clock.now())).collect();
     let mut storage =
         Storage::open(StorageSettings { partitions: partitions.clone(), segment_bytes: config.segment_bytes })?;
     let space_level = storage.space_level();
     let panicked = recovery::last_exit() == Some(PANIC_EXIT_STATUS);
     let (key_index, key_work) = KeyIndex::open(&config.data_dir.join("index"), panicked, Arc::clone(&space_level));
     storage.set_key_index(key_index.clone());
-    let storage_ids = StorageIds::default();
     storage_ids.mark_orphaned(verdict.orphaned_files.iter().copied());
-    let effects = recovery::open_replicas(recovered, &mut core, &mut storage, &storage_ids, clock.as_ref())?;
+    let effects = recovery::open_replicas(recovered, &mut cores, &mut storage, &storage_ids, clock.as_ref())?;
 
     // Start the background threads.
-    let (storage, storage_thread) =
-        storage.start(events::from_storage(post.clone(), config.data_dir.clone())).map_err(no_thread)?;
+    let (storage, storage_threads) =
+        storage.start(shard_count, events::from_storage(post.clone(), config.data_dir.clone())).map_err(no_thread)?;
     let sender = post.clone();
     key_work.start(storage.clone(), move |notice| sender.push(ShellEvent::Keys(notice))).map_err(no_thread)?;
     if ballast_released {
         tracing::warn!("the disk was full at startup; released the ballast");
     }
     let sender = post.clone();
-    let on_measurement = move |disks| sender.push(ShellEvent::Core(NodeEvent::DiskSpaceMeasured(disks)));
+    let on_measurement = move |disks| sender.broadcast(NodeEvent::DiskSpaceMeasured(disks));
     let gauge = DiskSpaceSampler::start(config.disks()?, on_measurement).map_err(no_thread)?;
     let scrub = ScrubSettings {
         wal: config.wal_dir(),
@@ -109,12 +115,10 @@ pub(super) fn boot(
         Arc::new(CatchUpReader::start(storage.clone(), Arc::clone(&clock), &config.catch_up()).map_err(no_thread)?);
 
     // Connect to the peers.
-    let peer_sink: Arc<dyn PeerSink> = Arc::new(PeerEvents {
-        post: post.clone(),
-        wal: Arc::downgrade(&wal),
-        storage_ids: storage_ids.clone(),
-        scrubber: scrubber.clone(),
-    });
+    let peer_sink = |shard| -> Arc<dyn PeerSink> {
+        let (wal, storage_ids) = (Arc::downgrade(&wal), storage_ids.clone());
+        Arc::new(PeerEvents { shard, post: post.clone(), wal, storage_ids, scrubber: scrubber.clone() })
+    };
     let mut transport = TransportConfig::new(config.cluster(), config.node(), data_dir.incarnation());
     transport.tls = tls;
     transport.copy_throttle.set_transfer_rate(config.snapshot_bytes_per_second);
@@ -136,46 +140,63 @@ pub(super) fn boot(
     let degraded_after = Duration::from_millis(config.degraded_after_ms);
     let throttle = Throttle::new(config.catch_up_bytes_per_second, degraded_after, clock.now());
     let (group_lag, lag_samples) = tokio::sync::watch::channel(Vec::new());
-    let (client_limits, tail_cache_bytes) = (config.client_limits(), config.memory().tail_cache_bytes);
-    let mut shell = Shell {
-        core,
-        clock: Arc::clone(&clock),
-        wal,
-        transport: Transport::new(transport.clone(), Arc::clone(&peer_sink)),
-        requests: PendingRequests::default(),
-        replicas: HostedReplicas::new(storage_ids, storage.clone(), key_index, incoming, tail_cache_bytes),
+    let (client_limits, board) = (config.client_limits(), StatusBoard::new(shard_count));
+    let process = ProcessDuties {
         observers: ObserverSessions::new(client_connections),
         read_throttle: ReadThrottle::new(throttle, Arc::clone(&catch_up), Arc::clone(&transport.copy_throttle)),
         settings: LiveSettings::new(config.clone(), effective.clone(), client_limits.clone()),
         disk: DiskMonitor::new(gauge, space_level, verdict),
         lifecycle: Lifecycle::new(config.drain_timeout(), config.shutdown_timeout()),
         directory_backup: DirectoryBackup::start(config.data_dir.clone()).map_err(no_thread)?,
+        security: security.clone(),
         metrics: NodeMetrics::register(),
         group_lag,
-        security: security.clone(),
-        effects,
-        follow_ups: Vec::new(),
-        wal_requests: Vec::new(),
+        board: board.clone(),
     };
-    // The recovered replicas must be hosted before the first client or peer arrives.
-    shell.execute_effects();
-
+    let tail_cache_bytes = config.memory().tail_cache_bytes;
+    let replicas = HostedReplicas::new(storage_ids.clone(), storage.clone(), key_index, incoming, tail_cache_bytes);
     let backend = Backend {
         cluster: config.cluster(),
         node: config.node(),
-        core: Box::new(post),
-        views: shell.replicas.views(),
+        core: Box::new(post.clone()),
+        views: replicas.views(),
         storage: storage.clone(),
         catch_up,
-        clock,
-        publishing_behind: shell.read_throttle.publishing_behind(),
-        closing: shell.lifecycle.closing(),
+        clock: Arc::clone(&clock),
+        publishing_behind: process.read_throttle.publishing_behind(),
+        closing: process.lifecycle.closing(),
         security,
     };
+
+    let mut process = Some(Box::new(process));
+    let shell = |(core, effects): (NodeCore, _)| {
+        let mut shell = Shell {
+            transport: Transport::new(transport.clone(), peer_sink(core.config().shard)).on_runtime(peer_io.clone()),
+            core,
+            clock: Arc::clone(&clock),
+            wal: Arc::clone(&wal),
+            requests: PendingRequests::default(),
+            replicas: replicas.for_another_shard(),
+            mailboxes: post.clone(),
+            board: board.clone(),
+            metrics: NodeMetrics::register(),
+            process: process.take(),
+            phase: Phase::Running,
+            effects,
+            follow_ups: Vec::new(),
+            wal_requests: Vec::new(),
+        };
+        // The recovered replicas must be hosted before the first client or peer arrives.
+        shell.execute_effects();
+        shell
+    };
+    let shards = mailboxes.into_iter().zip(cores.into_iter().zip(effects).map(shell)).collect();
+
+    let peer_sink = peer_sink(Shard::default());
     let broker = Arc::new(Broker::new(backend, client_limits));
     let replica = ReplicaService::new(Arc::clone(&broker), storage, data_dir.identity().disk, scrubber, effective);
     let services = Services { broker, lag_samples, replica, transport, peer_sink, snapshot_receiver };
-    Ok(Node { mailbox, shell, services, storage_thread, data_dir })
+    Ok(Node { post, shards, services, storage_threads, data_dir })
 }
 
 /// Tells the supervisor this process's incarnation, which it needs for an exit notice (protocol S2).
@@ -190,6 +211,7 @@ fn report_incarnation(data_dir: &DataDir) {
 fn core_config(config: &ServerConfig, hello: Hello, verdict: &WalVerdict) -> NodeConfig {
     NodeConfig {
         hello,
+        shard: Shard::default(),
         observers: config.observers.iter().map(|observer| NodeId(observer.id)).collect(),
         timing: config.timing(),
         limits: config.limits(),

@@ -1,15 +1,16 @@
-//! The events in the node's mailbox, and the adapters through which other threads post them.
+//! The events in a shard's mailbox, and the adapters through which other threads post them.
 
 use std::path::PathBuf;
 use std::sync::Weak;
 
 use quorate_consensus::envelope::TrafficClass;
-use quorate_consensus::node::NodeEvent;
-use quorate_host::event_loop::MailboxSender;
+use quorate_consensus::node::{NodeEffect, NodeEvent};
 use quorate_host::transport::{Envelopes, PeerSink};
 use quorate_host::wal::{exit_on_hang, exit_on_poison, Wal, WalListener, WalNotice};
+use quorate_proto::control::Shard;
 use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
 
+use super::mailboxes::Mailboxes;
 use super::recovery::SUSPECT_FILE;
 use crate::broker::CoreRequest;
 use crate::session::SessionEvent;
@@ -17,25 +18,32 @@ use crate::storage::KeyNotice;
 use crate::storage::StorageIds;
 use crate::storage::{Scrubber, StorageNotice};
 
-/// Peer connections are not read while this many events are queued.
-pub(super) const MAILBOX_CAPACITY: usize = 65_536;
-
-/// An input of the event loop.
+/// An input of a shard's event loop.
 pub enum ShellEvent {
-    /// An event that goes to the core unchanged.
+    /// An event that goes to this shard's core unchanged.
     Core(NodeEvent),
     /// From a client.
     Request(CoreRequest),
-    /// From an observer.
-    Session(SessionEvent),
-    /// A refused call or a failed login, for the audit log.
-    Denial(Box<quorate_proto::v1::AuditRecord>),
-    /// From the storage thread.
+    /// From a storage thread.
     Storage(StorageNotice),
     /// From the key index.
     Keys(KeyNotice),
     /// From the write-ahead log.
     Wal(WalNotice),
+    /// For the primary shard.
+    Process(ProcessEvent),
+    /// The primary shard has ended, so this one must end too.
+    Stop,
+}
+
+/// An event that concerns the whole process.
+pub enum ProcessEvent {
+    /// From an observer.
+    Session(SessionEvent),
+    /// From another shard: an effect that only the primary can execute.
+    Effect(Box<NodeEffect>),
+    /// A refused call or a failed login, for the audit log.
+    Denial(Box<quorate_proto::v1::AuditRecord>),
     /// The WAL or the storage failed. The process exits within 200 ms (protocol B3).
     DiskFailed(String),
     /// The WAL was found damaged (protocol B6).
@@ -52,12 +60,18 @@ impl From<CoreRequest> for ShellEvent {
     }
 }
 
+impl From<ProcessEvent> for ShellEvent {
+    fn from(event: ProcessEvent) -> Self {
+        Self::Process(event)
+    }
+}
+
 /// Time allowed for writing the last log line.
 const FINAL_LOG_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(50);
 
 /// Posts the WAL's notices.
 pub(super) struct WalEvents {
-    pub post: MailboxSender<ShellEvent>,
+    pub post: Mailboxes,
     pub data_dir: PathBuf,
 }
 
@@ -71,7 +85,7 @@ impl WalListener for WalEvents {
     }
 
     fn disk_full(&self) {
-        self.post.push(ShellEvent::DiskFull);
+        self.post.push(ShellEvent::from(ProcessEvent::DiskFull));
     }
 
     fn damaged(&self, what: &str) {
@@ -91,18 +105,19 @@ impl WalListener for WalEvents {
 }
 
 /// Posts the storage thread's notices.
-pub(super) fn from_storage(post: MailboxSender<ShellEvent>, data_dir: PathBuf) -> impl Fn(StorageNotice) + Send {
+pub(super) fn from_storage(post: Mailboxes, data_dir: PathBuf) -> impl Fn(StorageNotice) + Clone + Send {
     move |notice| match notice {
         // Bypass the mailbox: the event loop may be busy, and the process must exit within 200 ms (protocol B3).
         StorageNotice::Failed(error) => on_disk_failure(&post, &data_dir, &error.to_string()),
+        StorageNotice::DiskFull => post.push(ShellEvent::from(ProcessEvent::DiskFull)),
         notice => post.push(ShellEvent::Storage(notice)),
     }
 }
 
 /// Closes the fences, marks the WAL as suspect, and exits with status 74 within 200 ms (protocol B3).
-fn on_disk_failure(post: &MailboxSender<ShellEvent>, data_dir: &std::path::Path, reason: &str) {
+fn on_disk_failure(post: &Mailboxes, data_dir: &std::path::Path, reason: &str) {
     exit_on_poison();
-    post.push(ShellEvent::DiskFailed(reason.to_owned()));
+    post.push(ShellEvent::from(ProcessEvent::DiskFailed(reason.to_owned())));
     let marker = data_dir.join(SUSPECT_FILE);
     let reason = reason.to_owned();
     // The failed disk may hang, so do not wait. The exit status carries the same information to the supervisor.
@@ -112,18 +127,19 @@ fn on_disk_failure(post: &MailboxSender<ShellEvent>, data_dir: &std::path::Path,
 }
 
 /// Marks the WAL as suspect for the next start, and stops this process from leading (protocol B6).
-pub(super) fn on_wal_damage(post: &MailboxSender<ShellEvent>, dir: &std::path::Path, damage: String) {
+pub(super) fn on_wal_damage(post: &Mailboxes, dir: &std::path::Path, damage: String) {
     let marker = dir.join(SUSPECT_FILE);
     let written = std::fs::write(&marker, &damage).and_then(|()| std::fs::File::open(&marker)?.sync_all());
     if let Err(error) = written {
         tracing::error!(%error, "cannot write the marker of a suspect log");
     }
-    post.push(ShellEvent::WalDamaged(damage));
+    post.push(ShellEvent::from(ProcessEvent::WalDamaged(damage)));
 }
 
-/// Posts the transport's events.
+/// Posts the events of one shard's outgoing connections, and the messages of all incoming ones.
 pub(super) struct PeerEvents {
-    pub post: MailboxSender<ShellEvent>,
+    pub shard: Shard,
+    pub post: Mailboxes,
     pub wal: Weak<Wal>,
     pub storage_ids: StorageIds,
     pub scrubber: Scrubber,
@@ -136,7 +152,7 @@ impl PeerSink for PeerEvents {
     }
 
     fn peer_lost(&self, peer: NodeId) {
-        self.post.push(ShellEvent::Core(NodeEvent::PeerLost(peer)));
+        self.post.of(self.shard).push(ShellEvent::Core(NodeEvent::PeerLost(peer)));
     }
 
     fn snapshot_sent(&self, _peer: NodeId, group: GroupId, to: ReplicaId, ok: bool) {
@@ -153,6 +169,6 @@ impl PeerSink for PeerEvents {
     }
 
     fn has_capacity(&self) -> bool {
-        self.post.has_capacity() && self.wal.upgrade().is_none_or(|wal| wal.has_capacity())
+        self.post.have_capacity() && self.wal.upgrade().is_none_or(|wal| wal.has_capacity())
     }
 }

@@ -37,15 +37,15 @@ pub(super) struct Services {
 }
 
 impl Services {
-    /// Serves clients on `client_io`, and peers on the current runtime.
-    pub fn start(self, clients: Incoming, peers: Incoming, client_io: &Handle) {
+    /// Serves clients on `client_io`, and peers on `peer_io`.
+    pub fn start(self, (clients, client_io): (Incoming, &Handle), (peers, peer_io): (Incoming, &Handle)) {
         client_io.spawn(export_group_lag(self.lag_samples, Arc::clone(&self.broker)));
         client_io.spawn(grpc::serve(clients, self.broker, self.replica));
         // `server()` enables keep-alive. Otherwise a peer that dies while sending a snapshot would block that replica's
         // next snapshot for 15 minutes.
         let router =
             server().add_service(peer_server(&self.transport, self.peer_sink, Arc::new(self.snapshot_receiver)));
-        tokio::spawn(async move {
+        peer_io.spawn(async move {
             if let Err(error) = router.serve_with_incoming(peers).await {
                 tracing::error!(%error, "the peer listener failed");
             }

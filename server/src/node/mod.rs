@@ -1,24 +1,25 @@
 //! The node process: startup, the event loop, and shutdown.
 //!
 //! - startup: `boot` assembles the node, `recovery` restores its state, `listeners` starts its services;
-//! - running: `events` defines the mailbox, `shell` handles it, `metrics` and `directory_backup` record state;
+//! - running: `threads` runs the shards, `events` and `mailboxes` feed them, `shell` is one shard, and `metrics` and
+//!   `directory_backup` record state;
 //! - `offline_check` inspects the data directory of a stopped node.
 
 mod boot;
 mod directory_backup;
 mod events;
 mod listeners;
+mod mailboxes;
 mod metrics;
 mod offline_check;
 mod recovery;
 mod shell;
+mod threads;
 
 pub use listeners::KafkaListener;
 pub use offline_check::{check, CheckedDir, CheckedPartition};
 
 use std::sync::Arc;
-use std::thread::JoinHandle;
-use std::time::Duration;
 
 use quorate_host::config::{EffectiveConfig, LoadedConfig};
 use quorate_host::event_loop;
@@ -27,19 +28,15 @@ use quorate_host::signals;
 use quorate_host::space::raise_open_file_limit;
 use quorate_host::telemetry::{self, LogTarget};
 use quorate_host::wal::install_abort_hook;
-use tokio::runtime::Handle;
 
-use events::ShellEvent;
+use events::{ProcessEvent, ShellEvent};
 use shell::{ExitReason, Shell};
+use threads::{Runtimes, ShardThread, TICK};
 
 use crate::config::ServerConfig;
 use crate::error::ServerError;
+use crate::storage::StorageThreads;
 use crate::supervisor::{exit_with, ENV_DIE_WITH};
-
-/// The core's tick interval. Its finest deadline is a candidate's retry after 50 ms (protocol P2).
-const TICK: Duration = Duration::from_millis(10);
-/// Time allowed for each runtime's threads to stop.
-const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a data node until it receives SIGTERM or SIGINT, or has to stop. If `kafka_listen` is set, `serve_kafka` is
 /// called once, within the runtime of the client connections, and must spawn the task that serves them.
@@ -57,22 +54,9 @@ pub fn run_node(loaded: LoadedConfig<ServerConfig>, serve_kafka: fn(KafkaListene
     telemetry::init_logs(&target, &config.log_filter, config.log_format)
         .map_err(|e| ServerError::Config(e.to_string()))?;
     raise_open_file_limit();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        // These threads receive snapshots.
-        .max_blocking_threads(8)
-        .build()
-        .map_err(|e| ServerError::io("cannot start the runtime", e))?;
-    let client_io = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(config.client_thread_count())
-        .thread_name("client-io")
-        .enable_all()
-        .build()
-        .map_err(|e| ServerError::io("cannot start the client threads", e))?;
-    let result = runtime.block_on(run(config, effective, client_io.handle().clone(), serve_kafka));
-    client_io.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
-    // Only peer connections and abandoned blocking reads remain.
-    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+    let runtimes = Runtimes::start(config.threads()).map_err(|e| ServerError::io("cannot start the threads", e))?;
+    let result = runtimes.main.block_on(run(config, effective, &runtimes, serve_kafka));
+    runtimes.shut_down();
     if let Err(error) = &result {
         tracing::error!(%error, "stopped");
     }
@@ -82,10 +66,11 @@ pub fn run_node(loaded: LoadedConfig<ServerConfig>, serve_kafka: fn(KafkaListene
 async fn run(
     config: ServerConfig,
     effective: EffectiveConfig,
-    client_io: Handle,
+    runtimes: &Runtimes,
     serve_kafka: fn(KafkaListener),
 ) -> Result<(), ServerError> {
     let (tls, security) = (config.load_tls()?.log_warnings(), config.load_security()?);
+    let (client_io, peer_io) = (runtimes.client_io(), runtimes.peer_io());
     let (clients, kafka) = {
         // A socket belongs to the runtime in which it was opened.
         let _runtime = client_io.enter();
@@ -93,7 +78,10 @@ async fn run(
         let kafka = config.kafka_listen.map(|address| open(listen::Purpose::Kafka, address));
         (open(listen::Purpose::Clients, config.listen)?, kafka.transpose()?)
     };
-    let (_, peers) = listen::incoming(listen::Purpose::Peers, config.peer_listen, tls.as_ref())?;
+    let (_, peers) = {
+        let _runtime = peer_io.enter();
+        listen::incoming(listen::Purpose::Peers, config.peer_listen, tls.as_ref())?
+    };
     if let Some(address) = config.metrics_listen {
         telemetry::serve_metrics(address, tls.as_ref(), security.clone())?;
         telemetry::describe(metrics::METRICS);
@@ -101,34 +89,38 @@ async fn run(
     if let Some(tls) = &tls {
         tokio::spawn(telemetry::monitor_certificates(tls.clone()));
     }
-    let boot::Node { mailbox, mut shell, services, storage_thread, mut data_dir } =
-        boot::boot(&config, effective, tls.clone(), security.clone(), clients.usage())?;
+    let boot::Node { post, mut shards, services, storage_threads, mut data_dir } =
+        boot::boot(&config, effective, tls.clone(), security.clone(), clients.usage(), peer_io)?;
+    let (mailbox, mut primary) = shards.remove(0);
+    let others = shards.into_iter().map(|(mailbox, shell)| ShardThread::start(mailbox, shell));
+    let others = others.collect::<Result<Vec<_>, _>>().map_err(|e| ServerError::io("cannot start a shard", e))?;
     if let Some(incoming) = kafka {
         let _runtime = client_io.enter();
         let (broker, config, tls) = (Arc::clone(&services.broker), config.clone(), tls.clone());
         serve_kafka(KafkaListener { incoming, broker, config, tls });
     }
-    services.start(clients, peers, &client_io);
-    let post = mailbox.sender();
+    services.start((clients, client_io), (peers, peer_io));
+    let post = move |event| post.push(ShellEvent::from(event));
     for observer in &config.observers {
         let (post, id) = (post.clone(), quorate_proto::ids::NodeId(observer.id));
-        let on_event = move |event| post.push(ShellEvent::Session(event));
+        let on_event = move |event| post(ProcessEvent::Session(event));
         tokio::spawn(crate::session::maintain(id, observer.address.clone(), tls.clone(), on_event));
     }
     let denials = post.clone();
-    security.forward_denials(move |denial| denials.push(ShellEvent::Denial(Box::new(denial))));
-    let signal_sender = post.clone();
-    signals::on_shutdown(move || signal_sender.push(ShellEvent::Terminate))
+    security.forward_denials(move |denial| denials(ProcessEvent::Denial(Box::new(denial))));
+    signals::on_shutdown(move || post(ProcessEvent::Terminate))
         .map_err(|e| ServerError::io("cannot listen for signals", e))?;
     tracing::info!(
         node = config.node_id, name = %config.name, incarnation = %data_dir.incarnation(),
-        clients = %config.client_address(), peers = %config.peer_address(), "started"
+        clients = %config.client_address(), peers = %config.peer_address(),
+        shards = others.len() + 1, "started"
     );
-    event_loop::run(&mailbox, TICK, &mut shell).await;
+    event_loop::run(&mailbox, TICK, &mut primary).await;
 
-    let exit_reason = shell.lifecycle.exit_reason().cloned();
-    let leaders = shell.core.status(shell.clock.now()).leaders;
-    close_storage(shell, storage_thread).await?;
+    let exit_reason = primary.process.as_ref().and_then(|process| process.lifecycle.exit_reason().cloned());
+    let board = primary.board.clone();
+    close(primary, others, storage_threads).await?;
+    let leaders = board.node().leaders;
     if let Some(ExitReason::Refused(reason)) = exit_reason {
         return Err(ServerError::Refused(reason));
     }
@@ -143,21 +135,22 @@ async fn run(
     Ok(())
 }
 
-/// Waits until the storage thread and the WAL have finished their queues.
-async fn close_storage(shell: Shell, storage_thread: JoinHandle<()>) -> Result<(), ServerError> {
-    let (storage, wal) = (shell.replicas.storage().clone(), Arc::clone(&shell.wal));
+/// Stops the other shards, and waits until the storage threads and the WAL have finished their queues.
+async fn close(primary: Shell, others: Vec<ShardThread>, storage_threads: StorageThreads) -> Result<(), ServerError> {
+    let (storage, wal) = (primary.replicas.storage().clone(), Arc::clone(&primary.wal));
     // This ends the observer sessions, and fails the client requests that are still pending.
-    drop(shell);
-    storage.stop();
+    drop(primary);
     let closed = tokio::task::spawn_blocking(move || {
-        let joined = storage_thread.join();
+        let stopped = others.into_iter().try_for_each(ShardThread::stop);
+        storage.stop();
+        let joined = storage_threads.join();
         if let Some(wal) = Arc::into_inner(wal) {
             wal.close();
         }
-        joined
+        stopped.and(joined)
     });
     match closed.await {
         Ok(Ok(())) => Ok(()),
-        _ => Err(ServerError::Storage("the storage thread failed while closing".to_owned())),
+        _ => Err(ServerError::Storage("a thread failed while closing".to_owned())),
     }
 }

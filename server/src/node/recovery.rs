@@ -11,7 +11,7 @@ use quorate_consensus::replica::bootstrap;
 use quorate_host::clock::Clock;
 use quorate_host::data_dir::{DataDir, SinceLogCheck, LOG_CHECK_INTERRUPTED};
 use quorate_host::wal::{self, NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalListener, WalProfile};
-use quorate_proto::control::Assignment;
+use quorate_proto::control::{Assignment, Shard};
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex};
 
 use crate::config::{ServerConfig, WalSize};
@@ -175,15 +175,17 @@ struct StoredReplica {
     log: RecoveredGroup,
 }
 
-/// Opens the newest replica of each group in the core, and returns the core's effects. An older replica of the same
-/// group is being replaced. Its data stay untouched until the replacement is promoted (protocol M1).
+/// Opens the newest replica of each group in the core of its shard, and returns each core's effects. An older replica
+/// of the same group is being replaced. Its data stay untouched until the replacement is promoted (protocol M1).
 pub(super) fn open_replicas(
     recovered: Recovered,
-    core: &mut NodeCore,
+    cores: &mut [NodeCore],
     storage: &mut Storage,
     storage_ids: &StorageIds,
     clock: &dyn Clock,
-) -> Result<Vec<NodeEffect>, ServerError> {
+) -> Result<Vec<Vec<NodeEffect>>, ServerError> {
+    let count = cores.len() as u32;
+    let shard_of = |group| Shard::of(group, count).index();
     let mut newest: BTreeMap<GroupId, StoredReplica> = BTreeMap::new();
     for (storage_id, mut log) in recovered.groups {
         let Some(assignment) = log.kv.remove(ASSIGNMENT) else {
@@ -201,12 +203,12 @@ pub(super) fn open_replicas(
         };
         if let Some(older) = older {
             storage.preserve(older.storage_id);
-            core.retain_data(group, older.assignment.replica);
+            cores[shard_of(group)].retain_data(group, older.assignment.replica);
         }
     }
-    let mut effects = Vec::new();
-    for stored in newest.into_values() {
-        open_replica(stored, core, storage, clock, &mut effects)?;
+    let mut effects: Vec<Vec<NodeEffect>> = cores.iter().map(|_| Vec::new()).collect();
+    for (group, stored) in newest {
+        open_replica(stored, &mut cores[shard_of(group)], storage, clock, &mut effects[shard_of(group)])?;
     }
     Ok(effects)
 }

@@ -1,13 +1,15 @@
-//! The interface to the storage thread: a queue of commands. Groups are named by their storage IDs.
+//! The interface to the storage threads: one queue of commands each. A group always uses the same queue. Groups are
+//! named by their storage IDs.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_consensus::node::effect::AppliedEntry;
+use quorate_proto::control::Shard;
 use quorate_proto::ids::{GroupId, LogIndex, Offset, ReplicaId, Term};
 use quorate_proto::key_run::KeyRun;
 use quorate_proto::time::LogTime;
@@ -64,51 +66,66 @@ pub(super) enum Read {
     OffsetOfLast { bytes: u64, reply: oneshot::Sender<Result<Offset, StorageError>> },
 }
 
-/// Sends commands to the storage thread.
-#[derive(Clone)]
-pub struct StorageHandle {
+/// The sending end of one storage thread's queue.
+pub(super) struct Queue {
     commands: Sender<Command>,
-    queued_bytes: Arc<AtomicU64>,
-    buffered: Arc<Mutex<BufferedAppends>>,
-    stopping: Arc<AtomicBool>,
+    buffered: Mutex<BufferedAppends>,
     hang_detector: Arc<HangDetector>,
 }
 
+impl Queue {
+    /// The receiver of `commands` executes them in order.
+    pub fn new(commands: Sender<Command>, hang_detector: Arc<HangDetector>) -> Self {
+        Self { commands, buffered: Mutex::default(), hang_detector }
+    }
+
+    fn buffered(&self) -> MutexGuard<'_, BufferedAppends> {
+        self.buffered.lock().expect("no thread panics while it holds the queue")
+    }
+
+    /// Sends the buffered appends and then `command`, which preserves the order of the calls.
+    fn send(&self, command: Option<Command>) {
+        let mut buffered = self.buffered();
+        for command in buffered.commands.drain(..).chain(command) {
+            // The thread ends only after `stop` or after reporting `Failed`, so a failed send loses nothing that was
+            // promised.
+            let _ = self.commands.send(command);
+        }
+        buffered.bytes = 0;
+    }
+}
+
+/// Sends commands to the storage threads.
+#[derive(Clone)]
+pub struct StorageHandle {
+    queues: Arc<[Queue]>,
+    queued_bytes: Arc<AtomicU64>,
+    stopping: Arc<AtomicBool>,
+}
+
 impl StorageHandle {
-    /// The receiver of `commands` executes them in order, and subtracts each finished append from `queued_bytes`.
-    pub(super) fn new(
-        commands: Sender<Command>,
-        queued_bytes: Arc<AtomicU64>,
-        stopping: Arc<AtomicBool>,
-        hang_detector: Arc<HangDetector>,
-    ) -> Self {
-        Self { commands, queued_bytes, buffered: Arc::default(), stopping, hang_detector }
+    /// Each thread subtracts its finished appends from `queued_bytes`.
+    pub(super) fn new(queues: Vec<Queue>, queued_bytes: Arc<AtomicU64>, stopping: Arc<AtomicBool>) -> Self {
+        Self { queues: queues.into(), queued_bytes, stopping }
     }
 
     /// How long the storage disk has hung, or zero (protocol B4).
     #[must_use]
     pub fn hung_for(&self) -> Duration {
-        self.hang_detector.hung_for()
+        self.queues.iter().map(|queue| queue.hang_detector.hung_for()).max().unwrap_or_default()
     }
 
-    /// Sends the buffered appends and then `command`, which preserves the order of the calls.
-    fn send(&self, command: Command) {
-        let mut buffered = self.buffered.lock().expect("no thread panics while it holds the queue");
-        for command in buffered.commands.drain(..).chain([command]) {
-            self.enqueue(command);
-        }
-        buffered.bytes = 0;
+    fn queue(&self, group: GroupId) -> &Queue {
+        &self.queues[Shard::of(group, self.queues.len() as u32).index()]
     }
 
-    fn enqueue(&self, command: Command) {
-        // The thread ends only after `stop` or after reporting `Failed`, so a failed send loses nothing that was
-        // promised.
-        let _ = self.commands.send(command);
+    fn send(&self, group: GroupId, command: Command) {
+        self.queue(group).send(Some(command));
     }
 
     /// Creates the group's files, unless it has some already.
     pub fn open(&self, group: GroupId) {
-        self.send(Command::Open { group });
+        self.send(group, Command::Open { group });
     }
 
     /// Appends applied entries, in order. `queued_bytes` counts the group's bytes in the queue.
@@ -120,29 +137,26 @@ impl StorageHandle {
         queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         let command = Command::Append { group, entries, bytes, queued_bytes: Arc::clone(queued_bytes) };
-        let mut buffered = self.buffered.lock().expect("no thread panics while it holds the queue");
+        let queue = self.queue(group);
+        let mut buffered = queue.buffered();
         buffered.bytes += bytes;
         buffered.commands.push(command);
         if buffered.bytes >= MAX_BUFFERED_BYTES {
             drop(buffered);
-            self.flush_buffered();
+            queue.send(None);
         }
     }
 
     /// Sends the buffered appends. Call it on every tick. No client waits for these writes, because the WAL and the
     /// tail cache have the entries, so waking the thread for each one would be wasted.
     pub fn flush_buffered(&self) {
-        let mut buffered = self.buffered.lock().expect("no thread panics while it holds the queue");
-        for command in buffered.commands.drain(..) {
-            self.enqueue(command);
-        }
-        buffered.bytes = 0;
+        self.queues.iter().for_each(|queue| queue.send(None));
     }
 
     /// Whether appends are buffered.
     #[must_use]
     pub fn has_buffered(&self) -> bool {
-        !self.buffered.lock().expect("no thread panics while it holds the queue").commands.is_empty()
+        self.queues.iter().any(|queue| !queue.buffered().commands.is_empty())
     }
 
     /// The queued bytes of all groups.
@@ -153,59 +167,63 @@ impl StorageHandle {
 
     /// Flushes the group's files. The thread answers with `Checkpointed`.
     pub fn checkpoint(&self, group: GroupId, index: LogIndex, term: Term, state: Bytes) {
-        self.send(Command::Checkpoint { group, index, term, state });
+        self.send(group, Command::Checkpoint { group, index, term, state });
     }
 
     /// Lists the files of the newest checkpoint, if there is one. The thread answers with `SnapshotReady`.
     pub fn build_snapshot(&self, group: GroupId, to: ReplicaId) {
-        self.send(Command::BuildSnapshot { group, to });
+        self.send(group, Command::BuildSnapshot { group, to });
     }
 
     /// Installs the staged snapshot at `index`, with `state` as its state machine. The thread answers with `Installed`.
     pub fn install(&self, group: GroupId, index: LogIndex, state: Bytes) {
-        self.send(Command::Install { group, index, state });
+        self.send(group, Command::Install { group, index, state });
     }
 
     /// Deletes the staged snapshot at `index`, which the core has refused.
     pub fn discard(&self, group: GroupId, index: LogIndex) {
-        self.send(Command::Discard { group, index });
+        self.send(group, Command::Discard { group, index });
     }
 
     /// Deletes the group's abandoned snapshot transfers.
     pub(super) fn purge_abandoned(&self, group: GroupId) {
-        self.send(Command::PurgeAbandoned { group });
+        self.send(group, Command::PurgeAbandoned { group });
     }
 
     /// Deletes older generations. Call it once the installed snapshot is durable in the WAL.
     pub fn delete_old_generations(&self, group: GroupId) {
-        self.send(Command::DeleteOldGenerations { group });
+        self.send(group, Command::DeleteOldGenerations { group });
     }
 
     /// Deletes the files that the checkpoint at `index` omits. Call it once that checkpoint is durable in the WAL.
     pub fn checkpoint_durable(&self, group: GroupId, index: LogIndex) {
-        self.send(Command::CheckpointDurable { group, index });
+        self.send(group, Command::CheckpointDurable { group, index });
     }
 
     /// Measures the segments for retention, given the low watermark `low`. The thread answers with `Surveyed`.
     pub fn survey(&self, group: GroupId, low: Offset) {
-        self.send(Command::Survey { group, low });
+        self.send(group, Command::Survey { group, low });
     }
 
     /// Starts a new segment for later appends.
     pub fn roll(&self, group: GroupId) {
-        self.send(Command::Roll { group });
+        self.send(group, Command::Roll { group });
     }
 
     /// Deletes all files of the group. The thread answers with `Removed`.
     pub fn remove(&self, group: GroupId) {
-        self.send(Command::Remove { group });
+        self.send(group, Command::Remove { group });
     }
 
     /// The checkpointed files of all undamaged groups, with their flushed lengths. `None` if the storage has stopped.
     pub(super) fn durable_files(&self) -> Option<Vec<(GroupId, Vec<SnapshotFile>)>> {
-        let (reply, response) = std::sync::mpsc::channel();
-        self.send(Command::DurableFiles { reply });
-        response.recv().ok()
+        let mut all = Vec::new();
+        for queue in self.queues.iter() {
+            let (reply, response) = std::sync::mpsc::channel();
+            queue.send(Some(Command::DurableFiles { reply }));
+            all.extend(response.recv().ok()?);
+        }
+        Some(all)
     }
 
     /// Flushes all earlier appends of the group, and describes its files for verification.
@@ -214,13 +232,13 @@ impl StorageHandle {
     /// `Corrupt` if its files are known to be damaged, `UnknownGroup`, or `Stopped`.
     pub async fn flush(&self, group: GroupId) -> Result<FlushedFiles, StorageError> {
         let (reply, response) = oneshot::channel();
-        self.send(Command::Flush { group, reply });
+        self.send(group, Command::Flush { group, reply });
         response.await.unwrap_or(Err(StorageError::Stopped))
     }
 
     /// Marks the group's files as damaged, so that they are no longer served (protocol B6).
     pub fn report_damage(&self, group: GroupId, reason: String) {
-        self.send(Command::Damaged { group, reason });
+        self.send(group, Command::Damaged { group, reason });
     }
 
     /// Turns a complete, flushed snapshot into a new generation of the group's files. Blocks.
@@ -233,13 +251,13 @@ impl StorageHandle {
         snapshot: CompleteSnapshot,
     ) -> Result<Checkpoint, StorageError> {
         let (reply, response) = std::sync::mpsc::channel();
-        self.send(Command::CommitSnapshot { group, snapshot, reply });
+        self.send(group, Command::CommitSnapshot { group, snapshot, reply });
         response.recv().unwrap_or(Err(StorageError::Stopped))
     }
 
     /// Registers a snapshot whose files and key index blocks are ready for installation.
     pub(super) fn staged(&self, group: GroupId, checkpoint: Checkpoint) {
-        self.send(Command::Staged { group, checkpoint });
+        self.send(group, Command::Staged { group, checkpoint });
     }
 
     /// The segment that holds the record at `offset`, or `None` if there is no such record yet. Blocks, so do not call
@@ -249,7 +267,7 @@ impl StorageHandle {
     /// `Corrupt`, `BelowFirst`, `UnknownGroup`, or an I/O error.
     pub fn segment(&self, group: GroupId, offset: Offset) -> Result<Option<SegmentView>, StorageError> {
         let (reply, response) = std::sync::mpsc::channel();
-        self.send(Command::Read { group, read: Read::Segment { offset, reply } });
+        self.send(group, Command::Read { group, read: Read::Segment { offset, reply } });
         response.recv().unwrap_or(Err(StorageError::Stopped))
     }
 
@@ -259,7 +277,7 @@ impl StorageHandle {
     /// As [`Self::segment`].
     pub(super) fn reusable_segments(&self, group: GroupId) -> Result<ReusableSegments, StorageError> {
         let (reply, response) = std::sync::mpsc::channel();
-        self.send(Command::Read { group, read: Read::ReusableSegments { reply } });
+        self.send(group, Command::Read { group, read: Read::ReusableSegments { reply } });
         response.recv().unwrap_or(Err(StorageError::Stopped))
     }
 
@@ -269,7 +287,7 @@ impl StorageHandle {
     /// As [`Self::segment`].
     pub fn key_runs(&self, group: GroupId, range: (LogIndex, LogIndex)) -> Result<Vec<KeyRun>, StorageError> {
         let (reply, response) = std::sync::mpsc::channel();
-        self.send(Command::Read { group, read: Read::KeyRuns { reply } });
+        self.send(group, Command::Read { group, read: Read::KeyRuns { reply } });
         let (dir, files) = response.recv().unwrap_or(Err(StorageError::Stopped))?;
         runs::read_range(&dir, &files, range)
     }
@@ -280,7 +298,7 @@ impl StorageHandle {
     /// As [`Self::segment`].
     pub async fn offset_at(&self, group: GroupId, time: LogTime) -> Result<Offset, StorageError> {
         let (reply, response) = oneshot::channel();
-        self.send(Command::Read { group, read: Read::OffsetAt { time, reply } });
+        self.send(group, Command::Read { group, read: Read::OffsetAt { time, reply } });
         response.await.unwrap_or(Err(StorageError::Stopped))
     }
 
@@ -290,13 +308,13 @@ impl StorageHandle {
     /// As [`Self::segment`].
     pub async fn offset_of_last(&self, group: GroupId, bytes: u64) -> Result<Offset, StorageError> {
         let (reply, response) = oneshot::channel();
-        self.send(Command::Read { group, read: Read::OffsetOfLast { bytes, reply } });
+        self.send(group, Command::Read { group, read: Read::OffsetOfLast { bytes, reply } });
         response.await.unwrap_or(Err(StorageError::Stopped))
     }
 
-    /// Stops the thread after the queued commands.
+    /// Stops the threads after the queued commands.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
-        self.send(Command::Stop);
+        self.queues.iter().for_each(|queue| queue.send(Some(Command::Stop)));
     }
 }

@@ -44,4 +44,4 @@ pub use segment::buffers::BufferPool;
 pub use snapshot::parts::SnapshotFile;
 pub use snapshot::receiver::{snapshot_parts, IncomingTransfers, SnapshotReceiver, StagingLimits};
 pub use storage_ids::StorageIds;
-pub use worker::{Storage, StorageNotice, StorageSettings};
+pub use worker::{Storage, StorageNotice, StorageSettings, StorageThreads};

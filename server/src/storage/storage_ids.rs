@@ -17,6 +17,8 @@ const RESTART_COUNT_SHIFT: u32 = 56;
 #[derive(Debug, Default)]
 struct Inner {
     by_replica: BTreeMap<(GroupId, ReplicaId), GroupId>,
+    /// The group of each ID, until its files are deleted.
+    owners: BTreeMap<GroupId, GroupId>,
     /// The replica of each group that is hosted now, or was last.
     current: BTreeMap<GroupId, ReplicaId>,
     /// IDs of files whose log is lost.
@@ -34,6 +36,7 @@ impl StorageIds {
     pub fn recovered(&self, group: GroupId, replica: ReplicaId, storage_id: GroupId) {
         let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
         inner.by_replica.insert((group, replica), storage_id);
+        inner.owners.insert(storage_id, group);
     }
 
     /// Marks IDs whose files the WAL does not know. They are not reused, because the WAL's disk may merely be
@@ -56,7 +59,9 @@ impl StorageIds {
             .chain(alternatives)
             .find(|storage_id| !inner.orphaned.contains(storage_id))
             .unwrap_or(group);
-        *inner.by_replica.entry((group, replica)).or_insert(fresh)
+        let storage_id = *inner.by_replica.entry((group, replica)).or_insert(fresh);
+        inner.owners.insert(storage_id, group);
+        storage_id
     }
 
     /// The ID of the group's hosted replica, or the group ID if there is none.
@@ -79,8 +84,22 @@ impl StorageIds {
     #[must_use]
     pub fn group(&self, storage_id: GroupId) -> Option<GroupId> {
         let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
-        let mut known = inner.by_replica.iter().filter(|(_, of)| **of == storage_id);
-        known.find(|((group, replica), _)| inner.current.get(group) == Some(replica)).map(|((group, _), _)| *group)
+        let group = *inner.owners.get(&storage_id)?;
+        (*inner.by_replica.get(&(group, *inner.current.get(&group)?))? == storage_id).then_some(group)
+    }
+
+    /// The group that this ID belongs to, even if its replica has been replaced or is being deleted.
+    #[must_use]
+    pub fn owner(&self, storage_id: GroupId) -> Option<GroupId> {
+        self.inner.read().unwrap_or_else(PoisonError::into_inner).owners.get(&storage_id).copied()
+    }
+
+    /// The files of this ID have been deleted.
+    pub fn on_removed(&self, storage_id: GroupId) {
+        let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
+        if !inner.by_replica.values().any(|used| *used == storage_id) {
+            inner.owners.remove(&storage_id);
+        }
     }
 
     /// Forgets a replica, and returns its ID if it has data.

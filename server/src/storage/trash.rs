@@ -10,7 +10,7 @@
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use quorate_host::file_deleter::{tombstone_path, FileDeleter};
@@ -24,11 +24,12 @@ const DIR: &str = "removed";
 /// Deletion runs without pauses while more files than this are queued, so that retention keeps up with publishing.
 const MAX_THROTTLED_BACKLOG: usize = 64;
 
-#[derive(Debug)]
+/// Clones share one folder and one deleting thread.
+#[derive(Clone, Debug)]
 pub(super) struct Trash {
     dir: PathBuf,
-    remover: FileDeleter,
-    next: u64,
+    remover: Arc<FileDeleter>,
+    next: Arc<AtomicU64>,
 }
 
 impl Trash {
@@ -45,7 +46,7 @@ impl Trash {
         };
         let remover =
             FileDeleter::start_with_throttle(&dir, throttled).map_err(StorageError::io("cannot empty", &dir))?;
-        let mut trash = Self { dir, remover, next };
+        let mut trash = Self { dir, remover: Arc::new(remover), next: Arc::new(next.into()) };
         leftovers.into_iter().filter(|path| path.extension().is_none()).for_each(|path| trash.delete(path));
         Ok(trash)
     }
@@ -63,8 +64,7 @@ impl Trash {
     }
 
     fn move_in(&mut self, path: &Path) -> Option<PathBuf> {
-        let target = self.dir.join(self.next.to_string());
-        self.next += 1;
+        let target = self.dir.join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
         match fs::rename(path, &target) {
             Ok(()) => Some(target),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -162,7 +162,7 @@ mod tests {
         fs::write(dir.path().join(DIR).join("4/0/a.segment"), b"whole").unwrap();
         fs::write(dir.path().join(DIR).join("9.removed"), b"half").unwrap();
         let trash = Trash::open(dir.path(), Arc::default()).unwrap();
-        assert!(trash.next > 9);
+        assert!(trash.next.load(Ordering::Relaxed) > 9);
         until_empty(dir.path());
     }
 }

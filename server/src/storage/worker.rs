@@ -1,21 +1,24 @@
-//! The storage thread: executes commands in order, and reports what has become durable.
+//! The storage threads. Each owns the files of some groups, executes their commands in order, and reports what has
+//! become durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use quorate_consensus::node::retention::SegmentSurvey;
 use quorate_consensus::node::StateMachineImage;
 use quorate_host::space::is_resource_exhausted;
+use quorate_proto::control::Shard;
 use quorate_proto::ids::{GroupId, LogIndex, ReplicaId};
 
 use super::checkpoint::Checkpoint;
 use super::error::StorageError;
 use super::file;
-use super::handle::{Command, Read, StorageHandle};
+use super::handle::{Command, Queue, Read, StorageHandle};
 use super::hang_detector::HangDetector;
 use super::integrity::scrub;
 use super::keys::runs::key_blocks;
@@ -104,7 +107,24 @@ pub enum StorageNotice {
     Failed(StorageError),
 }
 
-/// The files of all partitions, until the storage thread takes them over.
+impl StorageNotice {
+    /// The group that it concerns, if it concerns only one.
+    #[must_use]
+    pub fn group(&self) -> Option<GroupId> {
+        match self {
+            Self::Checkpointed { group, .. }
+            | Self::SnapshotReady { group, .. }
+            | Self::Installed { group, .. }
+            | Self::Surveyed { group, .. }
+            | Self::Backlog { group, .. }
+            | Self::Removed { group }
+            | Self::Damaged { group, .. } => Some(*group),
+            Self::DiskFull | Self::Failed(_) => None,
+        }
+    }
+}
+
+/// The files of all partitions, until the storage threads take them over.
 pub struct Storage {
     settings: StorageSettings,
     groups: BTreeMap<GroupId, PartitionFiles>,
@@ -203,23 +223,62 @@ impl Storage {
         self.preserved.insert(group);
     }
 
-    /// Starts the thread. It calls `notify`, which must not block.
+    /// Starts `count` threads, at least one. They call `notify`, which must not block.
     ///
     /// # Errors
-    /// The thread cannot be started.
+    /// A thread cannot be started.
     pub fn start(
-        self,
-        notify: impl Fn(StorageNotice) + Send + 'static,
-    ) -> std::io::Result<(StorageHandle, std::thread::JoinHandle<()>)> {
-        let (commands, inbox) = std::sync::mpsc::channel();
-        let waiting = Arc::new(AtomicU64::new(0));
-        let stopping = Arc::<AtomicBool>::default();
-        let hang_detector = Arc::new(HangDetector::new());
-        let (counted, stop_flag, clock) = (Arc::clone(&waiting), Arc::clone(&stopping), Arc::clone(&hang_detector));
-        let worker =
-            Worker { storage: self, inbox, notify, queued_bytes: counted, stopping: stop_flag, hang_detector: clock };
-        let thread = std::thread::Builder::new().name("storage".to_owned()).spawn(move || worker.run())?;
-        Ok((StorageHandle::new(commands, waiting, stopping, hang_detector), thread))
+        mut self,
+        count: u32,
+        notify: impl Fn(StorageNotice) + Clone + Send + 'static,
+    ) -> std::io::Result<(StorageHandle, StorageThreads)> {
+        let (queued_bytes, stopping) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
+        let (mut queues, mut threads) = (Vec::new(), Vec::new());
+        for shard in Shard::all(count) {
+            let ((commands, inbox), hang_detector) = (std::sync::mpsc::channel(), Arc::new(HangDetector::new()));
+            queues.push(Queue::new(commands, Arc::clone(&hang_detector)));
+            let worker = Worker {
+                storage: self.split_off(shard),
+                inbox,
+                notify: notify.clone(),
+                queued_bytes: Arc::clone(&queued_bytes),
+                stopping: Arc::clone(&stopping),
+                hang_detector,
+            };
+            threads.push(std::thread::Builder::new().name("storage".to_owned()).spawn(move || worker.run())?);
+        }
+        Ok((StorageHandle::new(queues, queued_bytes, stopping), StorageThreads(threads)))
+    }
+
+    /// Takes out the groups of one thread. Nothing is staged or damaged before the start.
+    fn split_off(&mut self, shard: Shard) -> Self {
+        let (groups, preserved);
+        (groups, self.groups) = std::mem::take(&mut self.groups).into_iter().partition(|(group, _)| shard.owns(*group));
+        (preserved, self.preserved) = self.preserved.iter().partition(|group| shard.owns(**group));
+        Self {
+            settings: self.settings.clone(),
+            groups,
+            preserved,
+            staged: StagedSnapshots::default(),
+            damaged: BTreeMap::new(),
+            trash: self.trash.clone(),
+            space_level: Arc::clone(&self.space_level),
+            key_index: self.key_index.clone(),
+        }
+    }
+}
+
+/// The running storage threads.
+#[derive(Debug)]
+pub struct StorageThreads(Vec<JoinHandle<()>>);
+
+impl StorageThreads {
+    /// Waits until they have ended.
+    ///
+    /// # Errors
+    /// One of them panicked.
+    pub fn join(self) -> std::thread::Result<()> {
+        self.0.into_iter().try_for_each(JoinHandle::join)
     }
 }
 

@@ -1,10 +1,10 @@
 //! A simulated data node: the production core, its disk, its segments, and its supervisor.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::node::{stored, NodeConfig, NodeCore, NodeEffect, NodeEvent, NodeLimits};
+use quorate_consensus::node::{stored, NodeConfig, NodeCore, NodeEffect, NodeLimits};
 use quorate_consensus::policy::Policy;
 use quorate_consensus::replica::ObserverLoss;
 use quorate_consensus::timing::Timing;
@@ -14,6 +14,7 @@ use quorate_proto::time::BootTime;
 
 use crate::model::bad_checksum::BadChecksum;
 use crate::model::disk::{Disk, GroupLog};
+use crate::model::shards::{Cores, Mailboxes};
 use crate::model::storage::{decode_checkpoint, generation, KeyIndex, Segments, SnapshotFiles, CHECKPOINT};
 use crate::time::{HostClock, Instant};
 
@@ -33,9 +34,9 @@ pub fn secret(node: NodeId) -> String {
 #[derive(Debug)]
 pub struct Process<P: Policy> {
     /// The production core.
-    pub core: NodeCore<P>,
+    pub core: Cores<P>,
     /// Events received but not yet handled.
-    pub mailbox: VecDeque<NodeEvent>,
+    pub mailbox: Mailboxes,
     /// An event-loop iteration is scheduled.
     pub iteration_due: bool,
     /// Time of the earliest scheduled tick.
@@ -206,6 +207,7 @@ impl<P: Policy> DataNode<P> {
         let clock = self.clock.read(now);
         let config = NodeConfig {
             hello: self.hello(),
+            shard: quorate_proto::control::Shard::default(),
             observers: observers.to_vec(),
             timing: timing.clone(),
             // Small, so that checkpoints, compaction and snapshots happen within a run.
@@ -227,18 +229,20 @@ impl<P: Policy> DataNode<P> {
             observer_loss: self.observer_loss,
             lease_reads: false,
         };
-        let mut core = NodeCore::new(config, clock);
+        // The number of shards differs between the nodes, and changes with a restart.
+        let shards = 1 + (seed % 3) as u32;
+        let mut core = Cores::new(&config, shards, clock);
         for (group, kept) in &self.replaced {
-            core.retain_data(*group, kept.replica);
+            core.of_mut(*group).retain_data(*group, kept.replica);
         }
         let mut out = Vec::new();
         let groups: Vec<GroupId> = self.disk.groups().map(|(group, _)| *group).collect();
         for group in groups {
-            self.open(&mut core, group, clock, &mut out);
+            self.open(core.of_mut(group), group, clock, &mut out);
         }
         self.process = Some(Process {
             core,
-            mailbox: VecDeque::new(),
+            mailbox: Mailboxes::new(shards),
             iteration_due: false,
             tick_due: Instant(u64::MAX),
             serve_until: BTreeMap::new(),

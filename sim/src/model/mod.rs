@@ -11,5 +11,6 @@ pub mod data_node;
 pub mod disk;
 pub mod network;
 pub mod observer_node;
+pub mod shards;
 pub mod storage;
 pub mod stream;

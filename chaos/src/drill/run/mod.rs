@@ -256,7 +256,7 @@ impl Runner<'_> {
     fn start_private(&self, plan: &Plan) -> Result<Cluster, Error> {
         const RESTART_OBSERVERS: &str = "1s";
         (self.progress)("starting a private cluster");
-        let launch = LaunchOptions { secure: self.secure, ..self.binary.into() };
+        let launch = LaunchOptions { secure: self.secure, shards: None, ..self.binary.into() };
         let mut cluster = if plan.requires(Requirement::Networks) {
             Cluster::start_on_networks(launch, RESTART_OBSERVERS)?
         } else {

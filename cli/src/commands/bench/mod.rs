@@ -101,7 +101,7 @@ async fn target(
         }
     }
     let binary = std::env::current_exe().map_err(|e| CliError::error(format!("cannot locate this binary: {e}")))?;
-    Ok(Target::Private(LaunchOptions { binary, wal_size: wal_size.to_owned(), secure }))
+    Ok(Target::Private(LaunchOptions { binary, wal_size: wal_size.to_owned(), secure, shards: None }))
 }
 
 async fn measure(

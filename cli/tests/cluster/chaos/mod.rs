@@ -12,7 +12,7 @@ use crate::common::{self, cluster, kill_nodes, quorate_offline, CommandOutput};
 
 /// `quorate chaos …` in `dir`, where it finds `chaos.toml` and keeps `drills`, with JSON output.
 fn chaos(mut quorate: Command, dir: &Path, args: &[&str]) -> Command {
-    quorate.current_dir(dir).arg("chaos").args(args).args(["--output", "json"]);
+    quorate.env("QUORATE_SHARDS", "2").current_dir(dir).arg("chaos").args(args).args(["--output", "json"]);
     quorate
 }
 

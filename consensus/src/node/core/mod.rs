@@ -29,6 +29,7 @@ use crate::node::retention::key_window::key_window_size;
 use crate::node::scheduler::Scheduler;
 use crate::node::session::leases::LeaseRequester;
 use crate::node::session::ObserverSessions;
+use crate::node::shards::ShardExchange;
 use crate::node::status::NodeCounters;
 use crate::node::time::cluster_time::ClusterTime;
 use crate::node::wal_health::{WalChange, WalHealth};
@@ -39,8 +40,8 @@ use crate::space::{DiskSample, DiskSpaceMonitor};
 /// During a shutdown, leaders wait this long for their pending publishes before they release their terms.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
-/// The pure core of a data node, which owns all its replicas. It takes events and returns ordered effects. It has no
-/// clock, no IO, and no randomness other than its seed.
+/// The pure core of a data node, or of one of its [shards](super::shards). It takes events and returns ordered effects.
+/// It has no clock, no IO, and no randomness other than its seed.
 ///
 /// In each event-loop iteration the shell calls [`Self::handle`] for every event in its mailbox, then [`Self::flush`]
 /// once, and then executes the effects in order.
@@ -52,6 +53,7 @@ pub struct NodeCore<P: Policy = Production> {
     sessions: ObserverSessions,
     leases: LeaseRequester,
     peers: Peers,
+    shards: ShardExchange,
     cluster_time: ClusterTime,
     wal: WalHealth,
     disks: DiskSpaceMonitor,
@@ -73,7 +75,8 @@ impl<P: Policy> NodeCore<P> {
             leases: LeaseRequester::default(),
             peers: Peers::new::<P>(&config, now),
             cluster_time: ClusterTime::default(),
-            wal: WalHealth::default(),
+            shards: ShardExchange::new(config.shard, now),
+            wal: WalHealth::new(config.shard),
             disks: DiskSpaceMonitor::default(),
             load: NodeLoad::default(),
             wal_window: WalWindowQueue::default(),
@@ -96,6 +99,8 @@ impl<P: Policy> NodeCore<P> {
                 self.shutdown_started.get_or_insert(now);
                 self.dispatch_all(now, out, |p, ctx| p.on_shutdown(ctx));
             }
+
+            NodeEvent::ShardSummary(summary) => self.shards.on_summary(*summary, &mut self.peers),
 
             // Clients.
             NodeEvent::Publish(publish) => {
@@ -127,7 +132,8 @@ impl<P: Policy> NodeCore<P> {
             NodeEvent::Peer { from, envelope } => self.on_peer_message(from, envelope, now, out),
             NodeEvent::PeerLost(node) => self.dispatch_all(now, out, |p, ctx| p.on_peer_lost(node, ctx)),
             NodeEvent::SessionOpened(observer) => {
-                self.sessions.on_opened(observer, &self.config.hello, &self.replicas, now, out);
+                let hello = self.config.shard.is_primary().then_some(&self.config.hello);
+                self.sessions.on_opened(observer, hello, &self.replicas, now, out);
                 self.wal.heartbeat_soon(now);
             }
             NodeEvent::SessionLost(observer) => self.sessions.on_closed(observer),
@@ -242,7 +248,7 @@ impl<P: Policy> NodeCore<P> {
     /// The latest time at which the core needs a `Tick`.
     #[must_use]
     pub fn next_deadline(&self) -> BootTime {
-        self.scheduler.deadline().min(self.wal.deadline()).min(self.peers.deadline())
+        self.scheduler.deadline().min(self.wal.deadline()).min(self.peers.deadline()).min(self.shards.deadline())
     }
 
     /// Sets the bytes that all partitions have queued for the storage thread.
@@ -355,6 +361,8 @@ impl<P: Policy> NodeCore<P> {
             self.tick_partition(group, now, out);
         }
         self.peers.on_tick(now, out);
+        let summary = self.shards.on_tick(self.load.usage(), &mut self.peers, now);
+        out.extend(summary.map(|summary| NodeEffect::ShardSummary(Box::new(summary))));
         self.report_degraded_peers(now);
         // After a pause of the whole process, the returned token may still be in the mailbox. That is not a stall.
         if !self.scheduler.was_paused(now, self.config.timing.tick) {
@@ -391,7 +399,7 @@ impl<P: Policy> NodeCore<P> {
             }
         }
         let windows = self.replicas.iter_live().map(|p| (p.local().group(), key_window_size(p.local())));
-        let (keys, max) = (self.load.usage().keys, self.config.limits.node_keys_max);
+        let (keys, max) = (self.load.usage().keys, self.shards.key_limit(self.config.limits.node_keys_max));
         for (group, length) in self.key_capacity.windows_to_shrink(keys, max, windows, now) {
             self.counters.key_window_shrinks += 1;
             self.dispatch(group, now, out, |p, ctx| p.request_key_window_shrink(length, ctx));
@@ -410,14 +418,14 @@ impl<P: Policy> NodeCore<P> {
 
     /// Free disk space was measured (B5). Replicas report a change of level at once, so that leaders move elsewhere.
     fn on_disk_space(&mut self, disks: &[DiskSample], now: BootTime, out: &mut Vec<NodeEffect>) {
-        let thresholds = self.config.limits.disk_thresholds;
+        let (thresholds, is_primary) = (self.config.limits.disk_thresholds, self.config.shard.is_primary());
         self.sessions.set_free_bytes(disks.first().map_or(0, |disk| disk.bytes));
         if self.disks.update(now, disks, &thresholds) {
             let level = self.disks.level();
-            out.push(NodeEffect::DiskSpaceChanged(level));
+            out.extend(is_primary.then_some(NodeEffect::DiskSpaceChanged(level)));
             self.dispatch_all(now, out, |p, _| p.local_mut().set_disk_space(level));
         }
-        out.extend(self.disks.ballast_action(disks, &thresholds).map(NodeEffect::Ballast));
+        out.extend(self.disks.ballast_action(disks, &thresholds).filter(|_| is_primary).map(NodeEffect::Ballast));
     }
 
     /// Tells all replicas when the WAL stalls or recovers. A node with a stalled WAL must not lead (B4).
@@ -457,7 +465,8 @@ impl<P: Policy> NodeCore<P> {
             draining: self.shutdown_started.is_some(),
             disk_space: self.disks.level(),
             key_capacity: self.config.limits.node_keys_max,
-            guaranteed_keys_stored: self.load.usage().guaranteed_keys,
+            guaranteed_keys_stored: self.load.usage().guaranteed_keys + self.shards.other_guaranteed_keys(),
+            shard: self.config.shard,
             degraded_peers: self.peers.degraded(),
             ..Heartbeat::default()
         }

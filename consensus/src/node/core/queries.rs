@@ -28,13 +28,14 @@ impl<P: Policy> NodeCore<P> {
         self.sessions.feature_level()
     }
 
-    /// Whether a suspect WAL can be trusted again (protocol B2): every replica here is live and has caught up.
+    /// Whether every replica here is live and has caught up. A suspect WAL can be trusted again once that holds for all
+    /// shards, and the node has at least one replica (protocol B2).
     #[must_use]
     pub fn all_logs_trusted(&self, now: BootTime) -> bool {
         self.replicas.all_logs_trusted(now)
     }
 
-    /// The state of the node.
+    /// The state of this shard. [`NodeStatus::merge`] gives that of the node.
     #[must_use]
     pub fn status(&self, now: BootTime) -> NodeStatus {
         NodeStatus {

@@ -176,7 +176,7 @@ impl<P: Policy> HostedReplicas<P> {
     /// its tail, and it would vote if a later start trusted its log.
     pub(crate) fn all_logs_trusted(&self, now: BootTime) -> bool {
         let caught_up = |hosted: &Hosted<P>| hosted.live().is_some_and(|p| !p.local().raft().report(now).suspect_log);
-        self.retained.is_empty() && !self.replicas.is_empty() && self.replicas.values().all(caught_up)
+        self.retained.is_empty() && self.replicas.values().all(caught_up)
     }
 
     /// Compares an assignment with what is hosted. A quarantined replica adopts it here.

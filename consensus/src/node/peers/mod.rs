@@ -23,6 +23,8 @@ pub(crate) struct Peers {
     addresses: Vec<PeerInfo>,
     /// When the last frame, other than a probe, arrived from each peer.
     last_heard: BTreeMap<NodeId, BootTime>,
+    /// Bytes of log entries from each peer that the primary shard has not been told of. It sizes link tests by them.
+    received_bytes: Option<BTreeMap<NodeId, u64>>,
     links: LinkMonitor,
 }
 
@@ -33,6 +35,7 @@ impl Peers {
             incarnation: config.hello.incarnation,
             addresses: Vec::new(),
             last_heard: BTreeMap::new(),
+            received_bytes: (!config.shard.is_primary()).then(BTreeMap::new),
             links: LinkMonitor::new(config.timing.tick / 2, P::enforces(Rule::SlowLinkWitness), now),
         }
     }
@@ -66,8 +69,26 @@ impl Peers {
 
     /// A message for a replica has arrived.
     pub(crate) fn on_message(&mut self, from: NodeId, envelope: &Envelope, now: BootTime) {
-        self.links.on_entries(from, || envelope.message.entries.iter().map(|entry| entry.data.len() as u64).sum());
+        let bytes = || envelope.message.entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
+        match &mut self.received_bytes {
+            Some(received) => *received.entry(from).or_default() += bytes(),
+            None => self.links.on_entries(from, bytes),
+        }
         self.last_heard.insert(from, now);
+    }
+
+    /// The bytes of log entries received since the last call. Empty on the primary shard.
+    pub(crate) fn take_received_bytes(&mut self) -> BTreeMap<NodeId, u64> {
+        self.received_bytes.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Adds what another shard has heard and received.
+    pub(crate) fn merge(&mut self, last_heard: Vec<(NodeId, BootTime)>, received_bytes: BTreeMap<NodeId, u64>) {
+        for (node, at) in last_heard {
+            let known = self.last_heard.entry(node).or_insert(at);
+            *known = at.max(*known);
+        }
+        received_bytes.into_iter().for_each(|(node, bytes)| self.links.on_entries(node, || bytes));
     }
 
     /// A partition's oldest entry has waited this long for its commit. If that is slow, its followers are alerted (S4).

@@ -82,23 +82,23 @@ impl ObserverSessions {
         self.free_bytes = bytes;
     }
 
-    /// A session has opened: sends the hello, and repeats all release notices, which may have been lost.
+    /// A session has opened: sends the hello if there is one, and repeats all release notices, which may have been lost.
     pub(crate) fn on_opened<P: Policy>(
         &mut self,
         observer: NodeId,
-        hello: &Hello,
+        hello: Option<&Hello>,
         replicas: &HostedReplicas<P>,
         now: BootTime,
         out: &mut Vec<NodeEffect>,
     ) {
         self.reported.on_session_opened(observer);
         let to = ObserverTarget::One(observer);
-        let hello = Hello {
+        let hello = hello.map(|hello| Hello {
             cached_directory_version: self.directory.version(),
             cached_directory_created_at: self.directory.created_at(),
             ..hello.clone()
-        };
-        out.push(NodeEffect::session(to, SessionUp::Hello(hello)));
+        });
+        out.extend(hello.map(|hello| NodeEffect::session(to, SessionUp::Hello(hello))));
         let notices = replicas.iter_live().filter_map(|partition| partition.local().release_notice(now));
         out.extend(notices.map(|notice| NodeEffect::session(to, notice)));
     }

@@ -95,8 +95,9 @@ pub(super) struct Cluster {
     tickets: u64,
 }
 
-pub(super) fn config(node: u64, incarnation: u64, limits: &NodeLimits) -> NodeConfig {
+pub(in crate::node) fn config(node: u64, incarnation: u64, limits: &NodeLimits) -> NodeConfig {
     NodeConfig {
+        shard: quorate_proto::control::Shard::default(),
         hello: Hello {
             cluster: ClusterId(1),
             node: NodeId(node),

@@ -2,7 +2,7 @@
 
 mod disk_space;
 mod handoff;
-mod harness;
+pub(super) mod harness;
 mod host;
 mod implausible;
 mod key_capacity;

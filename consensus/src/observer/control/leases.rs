@@ -4,7 +4,7 @@
 //! the observer leader's own term proves that this observer still leads. A renewal is not logged. It waits for a
 //! read index that was requested after the renewal arrived.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_proto::control::{LeaseItem, LeaseRequest, LeaseResponse, LeaseVerdict, SessionDown};
@@ -78,8 +78,8 @@ pub struct Leases {
     last_read_id: u64,
     /// Proposed grants, with the requests that wait for them.
     grants: BTreeMap<(GroupId, Term), Vec<Requester>>,
-    /// The newest request of each session, with its arrival time, while this observer does not lead.
-    early_requests: BTreeMap<Ticket, (BootTime, LeaseRequest)>,
+    /// The recent requests, with their arrival times, while this observer does not lead. Oldest first.
+    early_requests: VecDeque<(Ticket, BootTime, LeaseRequest)>,
 }
 
 impl Leases {
@@ -94,7 +94,9 @@ impl Leases {
         let Some((node, incarnation)) = sessions.identity(session) else { return };
         let now = ctx.now;
         if !ctx.is_leading() {
-            self.early_requests.insert(session, (now, request));
+            let expired = self.early_requests.partition_point(|(_, at, _)| now.since(*at) > EARLY_REQUEST_MAX_AGE);
+            self.early_requests.drain(..expired);
+            self.early_requests.push_back((session, now, request));
             return;
         }
         let requester = Requester { session, node, incarnation, sent: request.sent, write_proof: request.write_proof };
@@ -187,7 +189,7 @@ impl Leases {
         sessions: &Sessions,
         arbiter: &Arbiter,
     ) {
-        for (session, (arrived, request)) in std::mem::take(&mut self.early_requests) {
+        for (session, arrived, request) in std::mem::take(&mut self.early_requests) {
             if ctx.now.since(arrived) <= EARLY_REQUEST_MAX_AGE {
                 self.on_request(ctx, sessions, arbiter, session, request);
             }
@@ -195,7 +197,7 @@ impl Leases {
     }
 
     pub fn forget_session(&mut self, session: Ticket) {
-        self.early_requests.remove(&session);
+        self.early_requests.retain(|(from, ..)| *from != session);
         self.renewals.retain(|_, renewal| renewal.requester.session != session);
     }
 

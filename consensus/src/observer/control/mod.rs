@@ -126,7 +126,8 @@ impl Controller {
         let mut reported: Vec<GroupId> =
             if ctx.is_leading() { heartbeat.reports.iter().map(|report| report.group).collect() } else { Vec::new() };
         let known = ctx.view.node(node);
-        let links_changed = known.is_some_and(|known| known.degraded_peers != heartbeat.degraded_peers);
+        let links_changed =
+            heartbeat.shard.is_primary() && known.is_some_and(|known| known.degraded_peers != heartbeat.degraded_peers);
         self.stalls.on_heartbeat((node, known.map(|known| known.incarnation).unwrap_or_default()), &heartbeat, now);
         let changed = ctx.view_mut().on_heartbeat(node, heartbeat, now);
         let cannot_drain = draining && ctx.is_leading() && self.handoffs.cannot_drain(&ctx.inputs(), node);

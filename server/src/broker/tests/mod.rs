@@ -65,7 +65,7 @@ pub fn node() -> Node {
 fn node_with(limits: ClientLimits) -> Node {
     let dir = tempfile::tempdir().unwrap();
     let storage = Storage::open(StorageSettings { partitions: dir.path().join("p"), segment_bytes: 1 << 20 }).unwrap();
-    let (storage, _) = storage.start(|_| {}).unwrap();
+    let (storage, _) = storage.start(2, |_| {}).unwrap();
     storage.open(GroupId(5));
     let assignment = Assignment {
         partition_count: 1,

@@ -44,7 +44,9 @@ impl NodeMetrics {
     pub fn on_report(&self, report: &SessionUp) {
         match report {
             SessionUp::FailoverTimings(timings) => self.record_failover(timings),
-            SessionUp::Heartbeat(heartbeat) => self.degraded_peers.set(heartbeat.degraded_peers.len() as f64),
+            SessionUp::Heartbeat(heartbeat) if heartbeat.shard.is_primary() => {
+                self.degraded_peers.set(heartbeat.degraded_peers.len() as f64);
+            }
             _ => {}
         }
     }

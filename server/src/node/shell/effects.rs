@@ -7,8 +7,8 @@ use quorate_host::wal::WalRequest;
 use quorate_proto::control::OverloadLevel;
 use quorate_proto::ids::{GroupId, NodeId};
 
-use super::lifecycle::ExitReason;
 use super::Shell;
+use crate::node::events::ProcessEvent;
 use crate::storage::snapshot_parts;
 
 impl Shell {
@@ -37,21 +37,15 @@ impl Shell {
                 self.wal_requests.push(WalRequest::Fetch { group: replicas.storage_id(group), from, to, max_bytes });
             }
 
-            // Peers and observers.
+            // Peers, and the other shards.
             NodeEffect::Send { node, class: TrafficClass::Snapshot, envelope } => self.send_snapshot(node, *envelope),
             NodeEffect::Send { node, class, envelope } => self.transport.send(node, class, envelope),
             NodeEffect::Peers(peers) => {
                 self.transport.set_peers(peers.into_iter().map(|peer| (peer.node, peer.peer_address)));
             }
-            NodeEffect::Session { to, message } => {
-                self.metrics.on_report(&message);
-                self.observers.send(to, *message);
-            }
-            NodeEffect::StoreDirectory(directory) => self.directory_backup.store(directory),
+            NodeEffect::ShardSummary(summary) => self.mailboxes.broadcast(NodeEvent::ShardSummary(summary)),
 
             // Clients.
-            NodeEffect::Settings(settings) => self.settings.apply(&settings, &mut self.read_throttle),
-            NodeEffect::AccessPolicy(policy) => self.security.set_policy(policy),
             NodeEffect::PublishAnswer { ticket, result } => {
                 self.requests.answer_publish(ticket, result, self.clock.now(), |publish, result| {
                     if let Some(metrics) = replicas.metrics(publish.group) {
@@ -90,25 +84,19 @@ impl Shell {
             NodeEffect::FindKeys { group, lookup, locations } => {
                 replicas.key_index().find(replicas.storage_id(group), lookup, locations);
             }
-            NodeEffect::DiskSpaceChanged(level) => self.disk.set_space_level(level),
-            NodeEffect::Ballast(order) => self.disk.update_ballast(order),
 
-            // The process.
-            NodeEffect::Reopen { group, replica } => {
-                tracing::warn!(
-                    %group, %replica,
-                    "the replacement of this replica was cancelled: restarting to reopen its data"
-                );
-                let drain = self.start_drain();
-                self.follow_ups.extend(drain);
-            }
-            NodeEffect::RaiseIncarnation(above) => {
-                tracing::warn!(%above, "this node has a new disk: restarting with a higher incarnation");
-                self.lifecycle.exit(ExitReason::NewDisk(above));
-            }
-            NodeEffect::Fatal(reason) => {
-                tracing::error!(%reason, "the observers refuse this node permanently");
-                self.lifecycle.exit(ExitReason::Refused(reason));
+            // The observers, the disks and the process.
+            NodeEffect::Session { .. }
+            | NodeEffect::StoreDirectory(_)
+            | NodeEffect::Settings(_)
+            | NodeEffect::AccessPolicy(_)
+            | NodeEffect::DiskSpaceChanged(_)
+            | NodeEffect::Ballast(_)
+            | NodeEffect::Reopen { .. }
+            | NodeEffect::RaiseIncarnation(_)
+            | NodeEffect::Fatal(_) => {
+                let event = self.on_process_event(ProcessEvent::Effect(Box::new(effect)));
+                self.follow_ups.extend(event);
             }
 
             // Logs and metrics.

@@ -1,4 +1,4 @@
-//! The shell: takes events from the mailbox, feeds them to the core, and executes the core's effects in order.
+//! The shell of one shard: takes events from its mailbox, feeds them to its core, and executes the effects in order.
 //!
 //! [`Shell`] only routes. Its parts hold the state:
 //!
@@ -6,18 +6,27 @@
 //! |---|---|
 //! | [`PendingRequests`] | client requests that wait for the core's answer |
 //! | [`HostedReplicas`] | each replica's read view, files and key index |
+//! | [`StatusBoard`] | what the primary shard needs to know of the others |
+//!
+//! The primary shard also has the [`ProcessDuties`], with these parts:
+//!
+//! | part | responsibility |
+//! |---|---|
 //! | [`ObserverSessions`] | the send queues to the observers |
 //! | [`ReadThrottle`] | slows down reads while publishing is behind |
+//! | [`LiveSettings`] | applies the cluster settings |
 //! | [`DiskMonitor`] | free space, and the marker of a suspect WAL |
 //! | [`Lifecycle`] | drain, close and restart |
 //!
 //! The clock is read for each event, after the event has left the mailbox (protocol V2). WAL requests, peer messages
 //! and client replies accumulate during an event-loop iteration and leave at its end.
 
+mod board;
 mod disk;
 mod effects;
 mod lifecycle;
 mod observers;
+mod process;
 mod read_throttle;
 mod replicas;
 mod requests;
@@ -27,30 +36,29 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::node::effect::ObserverTarget;
-use quorate_consensus::node::{NodeCore, NodeEffect, NodeEvent};
+use quorate_consensus::node::{shards, NodeCore, NodeEffect, NodeEvent};
 use quorate_host::clock::Clock;
 use quorate_host::event_loop::EventHandler;
 use quorate_host::transport::Transport;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
-use quorate_proto::control::SessionUp;
+use quorate_proto::control::Shard;
 
+pub(super) use board::StatusBoard;
 pub(super) use disk::DiskMonitor;
 pub(super) use lifecycle::{ExitReason, Lifecycle};
 pub(super) use observers::ObserverSessions;
+pub(super) use process::ProcessDuties;
 pub(super) use read_throttle::ReadThrottle;
 pub(super) use replicas::HostedReplicas;
 pub(super) use requests::PendingRequests;
 pub(super) use settings::LiveSettings;
 
-use super::directory_backup::DirectoryBackup;
-use super::events::ShellEvent;
-use super::metrics::{LagSample, NodeMetrics};
-use crate::read::catch_up::{LatencySum, PublishLoad};
+use super::events::{ProcessEvent, ShellEvent};
+use super::mailboxes::Mailboxes;
+use super::metrics::NodeMetrics;
 use crate::storage::StorageNotice;
-use lifecycle::DrainProgress;
 
-/// Runs the core on the event loop.
+/// Runs one core on its event loop.
 pub(super) struct Shell {
     pub core: NodeCore,
     pub clock: Arc<dyn Clock>,
@@ -58,15 +66,12 @@ pub(super) struct Shell {
     pub transport: Transport,
     pub requests: PendingRequests,
     pub replicas: HostedReplicas,
-    pub observers: ObserverSessions,
-    pub read_throttle: ReadThrottle,
-    pub settings: LiveSettings,
-    pub disk: DiskMonitor,
-    pub lifecycle: Lifecycle,
-    pub directory_backup: DirectoryBackup,
-    pub security: quorate_host::security::Security,
+    pub mailboxes: Mailboxes,
+    pub board: StatusBoard,
     pub metrics: NodeMetrics,
-    pub group_lag: tokio::sync::watch::Sender<LagSample>,
+    /// Set on the primary shard.
+    pub process: Option<Box<ProcessDuties>>,
+    pub phase: Phase,
     /// Effects that the core has emitted and the shell has not executed yet.
     pub effects: Vec<NodeEffect>,
     /// Events that result from executing effects. The core gets them before the next event from the mailbox.
@@ -75,12 +80,23 @@ pub(super) struct Shell {
     pub wal_requests: Vec<WalRequest>,
 }
 
+/// How far a shard has come in the node's shutdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Running,
+    Draining,
+    Stopped,
+}
+
 impl Shell {
+    fn shard(&self) -> Shard {
+        self.core.config().shard
+    }
+
     /// Passes one event to the core and executes its effects.
     fn feed(&mut self, event: NodeEvent) {
-        let now = self.clock.now();
         self.core.set_storage_backlog(self.replicas.storage().queued_bytes());
-        self.core.handle(now, event, &mut self.effects);
+        self.follow_ups.push(event);
         self.settle();
     }
 
@@ -88,10 +104,34 @@ impl Shell {
     fn settle(&mut self) {
         self.execute_effects();
         while let Some(event) = self.follow_ups.pop() {
+            if matches!(event, NodeEvent::Drain) && self.phase == Phase::Running {
+                self.phase = Phase::Draining;
+            }
             let now = self.clock.now();
             self.core.handle(now, event, &mut self.effects);
             self.execute_effects();
         }
+    }
+
+    /// Posts the other shards' parts of an event, and returns this shard's part. Whatever they send to the observers in
+    /// response passes through the primary's mailbox, so it follows what the primary sends for its own part.
+    fn share(&self, event: NodeEvent) -> Option<NodeEvent> {
+        let (me, mut own) = (self.shard(), None);
+        shards::split(event, me.count(), |shard, part| match shard == me {
+            true => own = Some(part),
+            false => self.mailboxes.of(shard).push(ShellEvent::Core(part)),
+        });
+        own
+    }
+
+    /// Handles an event of the whole process, or passes it to the primary shard.
+    fn on_process_event(&mut self, event: ProcessEvent) -> Option<NodeEvent> {
+        let Some(process) = &mut self.process else {
+            self.mailboxes.push(ShellEvent::from(event));
+            return None;
+        };
+        let event = process.handle(event, self.clock.now())?;
+        self.share(event)
     }
 
     fn on_wal(&mut self, notice: WalNotice) -> Option<NodeEvent> {
@@ -115,7 +155,6 @@ impl Shell {
 
     fn on_storage(&mut self, notice: StorageNotice) -> Option<NodeEvent> {
         match notice {
-            StorageNotice::DiskFull => self.disk.measure(),
             StorageNotice::Removed { group: storage_id } => {
                 self.replicas.on_removed(storage_id);
                 // The WAL forgets a replica only after its files are gone. Files without a log look like a lost log.
@@ -132,50 +171,32 @@ impl Shell {
         None
     }
 
-    /// Starts to hand off all leaders while the node keeps serving (protocol H2). Does nothing the second time.
-    fn start_drain(&mut self) -> Option<NodeEvent> {
-        let now = self.clock.now();
-        self.lifecycle.start_drain(now).then(|| {
-            tracing::info!(leaders = self.core.status(now).leaders, "draining: handing off leaders");
-            NodeEvent::Drain
-        })
-    }
-
-    fn close_if_drained(&mut self) {
-        let now = self.clock.now();
-        let progress = || {
-            let status = self.core.status(now);
-            DrainProgress {
-                leaders: status.leaders,
-                no_target: status.no_drain_target,
-                observer: self.observers.any_open(),
-            }
-        };
-        if self.lifecycle.close_if_drained(now, progress) {
-            self.feed(NodeEvent::Shutdown);
-        }
-    }
-
-    fn readiness(&self) -> Result<(), &'static str> {
-        if self.lifecycle.is_stopping() {
-            return Err("stopping");
-        }
-        self.observers.any_open().then_some(()).ok_or("no observer is connected")
-    }
-
-    /// Once a second: updates the gauges and the probes, and checks whether a suspect WAL can be trusted again.
+    /// Once a second: updates the gauges, and the parts of the status that take time to collect.
     fn sample_status(&mut self) {
         let now = self.clock.now();
         if !self.metrics.start_refresh(now) {
             return;
         }
-        quorate_host::telemetry::report_readiness(self.readiness());
         self.replicas.refresh_metrics(&self.core, now);
-        self.group_lag.send_replace(self.replicas.sample_group_lag(&self.core, now));
-        let (storage, tail_cache) = (self.replicas.storage(), self.replicas.tail_cache_bytes());
-        self.metrics.refresh(&self.core.status(now), self.wal.queued_bytes(), storage.queued_bytes(), tail_cache);
-        if self.disk.wal_is_suspect() && self.core.all_logs_trusted(now) {
-            self.disk.trust_wal().into_iter().for_each(|storage_id| storage.remove(storage_id));
+        let group_lag = self.replicas.sample_group_lag(&self.core, now);
+        let (core, logs_trusted) = (self.core.status(now), self.core.all_logs_trusted(now));
+        {
+            let mut status = self.board.of(self.shard());
+            (status.sampled_at, status.core, status.logs_trusted, status.group_lag) =
+                (now, core, logs_trusted, group_lag);
+        }
+        if let Some(process) = &mut self.process {
+            process.sample_status(&self.wal, &self.replicas, now);
+        }
+    }
+
+    fn post_status(&self) {
+        let mut status = self.board.of(self.shard());
+        status.commits = self.requests.commits();
+        status.has_publishes = self.requests.has_publishes();
+        status.is_deleting = self.replicas.is_deleting();
+        if self.phase != Phase::Running {
+            (status.is_draining, status.core) = (true, self.core.status(self.clock.now()));
         }
     }
 }
@@ -187,27 +208,14 @@ impl EventHandler for Shell {
         let event = match event {
             ShellEvent::Core(event) => Some(event),
             ShellEvent::Request(request) => Some(self.requests.register(request, self.clock.now())),
-            ShellEvent::Session(event) => Some(self.observers.on_event(event)),
-            ShellEvent::Denial(denial) => {
-                self.observers.send(ObserverTarget::All, SessionUp::Denial(denial));
-                None
-            }
             ShellEvent::Storage(notice) => self.on_storage(notice),
             ShellEvent::Keys(notice) => self.replicas.on_key_index(notice),
-            ShellEvent::Wal(notice) => self.on_wal(notice),
-            ShellEvent::DiskFailed(reason) => {
-                tracing::error!(%reason, "a disk write or flush failed; exiting with status 74");
-                Some(NodeEvent::WalPoisoned)
-            }
-            ShellEvent::WalDamaged(damage) => {
-                self.disk.on_wal_damaged(&damage);
-                Some(NodeEvent::WalDamaged)
-            }
-            ShellEvent::DiskFull => {
-                self.disk.measure();
+            ShellEvent::Wal(notice) => self.on_wal(notice).and_then(|event| self.share(event)),
+            ShellEvent::Process(event) => self.on_process_event(event),
+            ShellEvent::Stop => {
+                self.phase = Phase::Stopped;
                 None
             }
-            ShellEvent::Terminate => self.start_drain(),
         };
         if let Some(event) = event {
             self.feed(event);
@@ -218,27 +226,26 @@ impl EventHandler for Shell {
         self.feed(NodeEvent::Tick);
         self.replicas.storage().flush_buffered();
         self.core.set_incoming_snapshots(self.replicas.incoming_snapshots().collect());
-        let flushes = self.wal.flushes();
-        let load = PublishLoad {
-            flushes: LatencySum { count: flushes.count, total: flushes.total },
-            commits: self.requests.commits(),
-            pending: self.requests.has_publishes(),
-        };
-        self.read_throttle.on_tick(self.clock.now(), load);
+        if let Some(process) = &mut self.process {
+            process.throttle_reads(&self.wal, self.clock.now());
+        }
         self.sample_status();
     }
 
     fn quiescent_for(&self) -> Duration {
-        if self.lifecycle.is_stopping() || self.replicas.storage().has_buffered() {
+        if self.phase != Phase::Running || self.replicas.storage().has_buffered() {
             return Duration::ZERO;
         }
         self.core.next_deadline().min(self.metrics.next_refresh()).since(self.clock.now())
     }
 
     fn end_iteration(&mut self) -> ControlFlow<()> {
-        self.close_if_drained();
         let now = self.clock.now();
-        self.core.flush(now, &mut self.effects);
+        if self.process.as_mut().is_some_and(|process| process.close_if_drained(now)) {
+            self.follow_ups.extend(self.share(NodeEvent::Shutdown));
+            self.settle();
+        }
+        self.core.flush(self.clock.now(), &mut self.effects);
         self.settle();
         if !self.wal_requests.is_empty() {
             self.wal.submit(self.wal_requests.drain(..));
@@ -246,16 +253,11 @@ impl EventHandler for Shell {
         self.transport.flush();
         // In this order, so that a stream gets its last refusals before it is told that the node is closing.
         self.requests.deliver();
-        self.lifecycle.notify_clients();
-
-        let now = self.clock.now();
-        // The next start would reopen a half-deleted replica, so deletions must finish too.
-        let idle =
-            || !self.requests.has_publishes() && !self.replicas.is_deleting() && self.core.status(now).leaders == 0;
-        if self.lifecycle.should_exit(now, idle) {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
+        self.post_status();
+        match &self.process {
+            Some(process) => process.end_iteration(self.clock.now()),
+            None if self.phase == Phase::Stopped => ControlFlow::Break(()),
+            None => ControlFlow::Continue(()),
         }
     }
 }

@@ -41,7 +41,7 @@ struct HostedReplica {
     key_window_short: bool,
 }
 
-/// All hosted replicas.
+/// The replicas of one shard.
 pub struct HostedReplicas {
     replicas: BTreeMap<GroupId, HostedReplica>,
     /// Storage IDs whose files are being deleted.
@@ -72,6 +72,20 @@ impl HostedReplicas {
             incoming_snapshots,
             views: Arc::default(),
             tail_budget: TailCacheBudget::new(tail_cache_bytes),
+        }
+    }
+
+    /// An empty set for another shard. It shares the storage, the read views and the tail cache's budget.
+    pub fn for_another_shard(&self) -> Self {
+        Self {
+            replicas: BTreeMap::new(),
+            deleting: BTreeSet::new(),
+            storage_ids: self.storage_ids.clone(),
+            storage: self.storage.clone(),
+            key_index: self.key_index.clone(),
+            incoming_snapshots: self.incoming_snapshots.clone(),
+            views: Arc::clone(&self.views),
+            tail_budget: Arc::clone(&self.tail_budget),
         }
     }
 
@@ -171,6 +185,7 @@ impl HostedReplicas {
     /// The files of a retired replica are gone.
     pub fn on_removed(&mut self, storage_id: GroupId) {
         self.deleting.remove(&storage_id);
+        self.storage_ids.on_removed(storage_id);
     }
 
     /// Adds applied entries to the tail cache and the segments. Returns an event if the storage queue is long.
@@ -278,7 +293,7 @@ impl HostedReplicas {
             StorageNotice::Damaged { group: id, reason } => {
                 Some(NodeEvent::StorageDamaged { group: self.group(id)?, reason })
             }
-            // The shell handles the first two. A failure bypasses the mailbox (`events::from_storage`).
+            // The shell handles a removal, and `events::from_storage` the other two.
             StorageNotice::DiskFull | StorageNotice::Removed { .. } | StorageNotice::Failed(_) => None,
         }
     }
@@ -303,7 +318,7 @@ impl HostedReplicas {
 
     /// Updates the gauges of the replicas that are due.
     pub fn refresh_metrics(&mut self, core: &NodeCore, now: BootTime) {
-        let partitions = self.replicas.len();
+        let partitions = self.replicas.len() * core.config().shard.count() as usize;
         for (group, replica) in &mut self.replicas {
             let view = replica.view.view();
             if !replica.refresh.is_due(view, now < replica.view.serve_until(), partitions) {

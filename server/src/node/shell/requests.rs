@@ -30,7 +30,7 @@ pub struct AnsweredPublish {
     pub bytes: u64,
 }
 
-type Delivery = Box<dyn FnOnce()>;
+type Delivery = Box<dyn FnOnce() + Send>;
 
 /// Assigns tickets, and maps them back to reply channels.
 #[derive(Default)]
@@ -140,7 +140,7 @@ impl PendingRequests {
     }
 }
 
-fn delivery<T: 'static>(reply: Reply<T>, result: Result<T, Refusal>) -> Delivery {
+fn delivery<T: Send + 'static>(reply: Reply<T>, result: Result<T, Refusal>) -> Delivery {
     // Sending fails if the client has gone away.
     Box::new(move || drop(reply.send(result)))
 }

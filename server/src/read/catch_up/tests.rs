@@ -47,7 +47,7 @@ fn disk(records: u64, segment_bytes: u64) -> Disk {
     let dir = tempfile::tempdir().unwrap();
     let partitions = dir.path().join("partitions");
     let storage = Storage::open(StorageSettings { partitions: partitions.clone(), segment_bytes }).unwrap();
-    let (storage, _) = storage.start(|_| {}).unwrap();
+    let (storage, _) = storage.start(2, |_| {}).unwrap();
     storage.open(GROUP);
     for entry in entries(records) {
         storage.append(GROUP, vec![entry], &Arc::new(AtomicU64::new(0)));

@@ -55,7 +55,8 @@ fn damage_is_found(every: Duration, asked: bool) {
     let dir = tempfile::tempdir().unwrap();
     let settings = StorageSettings { partitions: dir.path().join("partitions"), segment_bytes: 600 };
     let (notify, received) = mpsc::channel();
-    let (storage, thread) = Storage::open(settings.clone()).unwrap().start(move |n| notify.send(n).unwrap()).unwrap();
+    let (storage, thread) =
+        Storage::open(settings.clone()).unwrap().start(2, move |n| notify.send(n).unwrap()).unwrap();
     storage.open(GROUP);
     storage.append(GROUP, ten(), &Arc::new(AtomicU64::new(0)));
     storage.checkpoint(GROUP, LogIndex(15), Term(2), Bytes::new());

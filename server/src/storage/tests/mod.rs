@@ -256,10 +256,10 @@ fn a_group_without_a_checkpoint_starts_empty_despite_leftover_files() {
     assert!(read_all(&mut create(dir.path()), 0).is_empty());
 }
 
-fn thread(dir: &Path) -> (StorageHandle, mpsc::Receiver<StorageNotice>, std::thread::JoinHandle<()>) {
+fn thread(dir: &Path) -> (StorageHandle, mpsc::Receiver<StorageNotice>, super::StorageThreads) {
     let storage = Storage::open(StorageSettings { partitions: dir.to_owned(), segment_bytes: 600 }).unwrap();
     let (sender, notices) = mpsc::channel();
-    let (handle, thread) = storage.start(move |notice| drop(sender.send(notice))).unwrap();
+    let (handle, thread) = storage.start(2, move |notice| drop(sender.send(notice))).unwrap();
     (handle, notices, thread)
 }
 

@@ -138,7 +138,7 @@ fn a_snapshot_is_committed_only_after_its_group_is_opened() {
     source.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
     let settings = StorageSettings { partitions: to.path().to_owned(), segment_bytes: 600 };
     let (notify, received) = mpsc::channel();
-    let (storage, thread) = Storage::open(settings).unwrap().start(move |n| notify.send(n).unwrap()).unwrap();
+    let (storage, thread) = Storage::open(settings).unwrap().start(2, move |n| notify.send(n).unwrap()).unwrap();
     let receive = || {
         let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();
         transfer_all(&source, &mut staging);
@@ -167,7 +167,7 @@ fn a_refused_snapshot_is_deleted() {
     source.append(&ten()).unwrap();
     source.checkpoint(LogIndex(15), Term(2), Bytes::new()).unwrap();
     let settings = StorageSettings { partitions: to.path().to_owned(), segment_bytes: 600 };
-    let (storage, thread) = Storage::open(settings).unwrap().start(|_| {}).unwrap();
+    let (storage, thread) = Storage::open(settings).unwrap().start(2, |_| {}).unwrap();
     storage.open(GROUP);
     let receive = || {
         let mut staging = Staging::begin(to.path(), GROUP, "node-1 1 2 15 2").unwrap();

@@ -60,6 +60,10 @@ impl<P: Policy> World<P> {
             NodeEffect::OffsetsAnswer { ticket, result } => self.on_offsets_answer(id, ticket, result),
             NodeEffect::ProducerAnswer { ticket, result } => self.on_describe_producer_response(id, ticket, result),
             NodeEffect::Peers(_) => {}
+            NodeEffect::ShardSummary(summary) => {
+                self.coverage.count("shard summaries");
+                self.post_to_node(id, NodeEvent::ShardSummary(summary));
+            }
             NodeEffect::Settings(settings) => self.coverage.add("settings received", settings.iter().count() as u64),
             NodeEffect::AccessPolicy(policy) => {
                 self.coverage.count("policies enforced");

@@ -73,12 +73,14 @@ impl<P: Policy> World<P> {
 
     fn node_event(&mut self, id: NodeId, iteration: &mut Iteration) -> bool {
         let clock = self.clock(id, iteration);
+        let shards = self.nodes[&id].process.as_ref().map_or(1, |process| process.core.config().shard.count());
+        let preferred = self.rng.between(0, u64::from(shards) - 1) as usize;
         let Some(process) = &mut self.node_mut(id).process else { return false };
-        let Some(event) = process.mailbox.pop_front() else { return false };
+        let Some((shard, event)) = process.mailbox.pop(preferred) else { return false };
         let event_kind = self.classify(&event);
         let from = iteration.out.len();
         if let Some(process) = &mut self.node_mut(id).process {
-            process.core.handle(clock, event, &mut iteration.out);
+            process.core.handle(clock, shard, event, &mut iteration.out);
         }
         self.check_event(id, clock, event_kind, &iteration.out[from..]);
         true

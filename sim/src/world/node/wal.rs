@@ -72,7 +72,7 @@ impl<P: Policy> World<P> {
         let clock = self.nodes[&id].clock.read(self.now);
         let mut out = Vec::new();
         if let Some(process) = &mut self.node_mut(id).process {
-            process.core.handle(clock, NodeEvent::WalPoisoned, &mut out);
+            process.core.handle_in_all(clock, NodeEvent::WalPoisoned, &mut out);
             process.core.flush(clock, &mut out);
         }
         self.execute(id, out);

@@ -48,6 +48,16 @@ pub enum KeyNotice {
     },
 }
 
+impl KeyNotice {
+    /// The group that it concerns.
+    #[must_use]
+    pub fn group(&self) -> GroupId {
+        match self {
+            Self::Indexed { group, .. } | Self::Found { group, .. } => *group,
+        }
+    }
+}
+
 enum WriteJob {
     Table { group: GroupId, table: Arc<KeyTable> },
     RemoveBefore { group: GroupId, needed: LogIndex },

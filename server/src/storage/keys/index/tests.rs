@@ -15,7 +15,7 @@ use quorate_proto::ids::{Offset, ProducerEpoch, ProducerId, Sequence, Term};
 use quorate_proto::time::LogTime;
 
 use super::*;
-use crate::storage::{Checkpoint, Storage, StorageHandle, StorageNotice, StorageSettings};
+use crate::storage::{Checkpoint, Storage, StorageHandle, StorageNotice, StorageSettings, StorageThreads};
 
 const GROUP: GroupId = GroupId(9);
 /// Keys per entry.
@@ -25,7 +25,7 @@ const KEYS: u64 = 300;
 struct Node {
     state_machine: Partition,
     storage: StorageHandle,
-    thread: JoinHandle<()>,
+    thread: StorageThreads,
     threads: [JoinHandle<()>; 2],
     index: KeyIndex,
     stored: Receiver<StorageNotice>,
@@ -49,7 +49,7 @@ impl Node {
             }
         };
         let (store, stored) = channel();
-        let (storage, thread) = storage.start(move |notice| drop(store.send(notice))).unwrap();
+        let (storage, thread) = storage.start(2, move |notice| drop(store.send(notice))).unwrap();
         let (tell, told) = channel();
         let threads = work.start(storage.clone(), move |notice| drop(tell.send(notice))).unwrap();
         Self { state_machine: machine, storage, thread, threads, index, stored, key_notices: told }
