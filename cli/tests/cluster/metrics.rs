@@ -10,6 +10,8 @@ use crate::common::{cluster, order_file, quorate, scrape};
 type Wanted = (&'static str, &'static str, &'static str);
 
 const NODE: &[Wanted] = &[
+    ("process_resident_memory_bytes", "gauge", "bytes"),
+    ("process_open_fds", "gauge", ""),
     // publish rate and latency
     ("quorate_publish_batches_total", "counter", ""),
     ("quorate_publish_records_total", "counter", ""),

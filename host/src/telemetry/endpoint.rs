@@ -88,6 +88,7 @@ fn without_removed_partitions(page: &str) -> String {
 /// this process serves no metrics.
 pub async fn render_metrics(prefixes: Vec<String>) -> String {
     let render = move || {
+        super::process::sample();
         let page = without_removed_partitions(&RECORDER.get().map(PrometheusHandle::render).unwrap_or_default());
         let is_wanted = |line: &&str| prefixes.is_empty() || prefixes.iter().any(|prefix| line.starts_with(prefix));
         page.split_inclusive('\n').filter(is_wanted).collect()

@@ -1,10 +1,12 @@
 //! Logging and Prometheus metrics. `endpoint.rs` serves the metrics, `probes.rs` judges liveness and readiness,
-//! `log_filter.rs` and `rate_limit.rs` select and limit log lines, and `certificates.rs` watches for expiry.
+//! `log_filter.rs` and `rate_limit.rs` select and limit log lines, `certificates.rs` watches for expiry, and
+//! `process.rs` measures the process.
 
 mod certificates;
 mod endpoint;
 mod log_filter;
 mod probes;
+mod process;
 mod rate_limit;
 
 use std::fs::{File, OpenOptions};
@@ -222,6 +224,13 @@ pub struct Metric {
 
 /// The metrics that data nodes and observers have in common.
 const HOST_METRICS: &[Metric] = &[
+    Metric {
+        name: "process_resident_memory_bytes",
+        kind: MetricKind::Gauge,
+        unit: Unit::Bytes,
+        help: "Resident memory of the process",
+    },
+    Metric { name: "process_open_fds", kind: MetricKind::Gauge, unit: Unit::Count, help: "Open file descriptors" },
     Metric {
         name: "quorate_connections",
         kind: MetricKind::Gauge,
