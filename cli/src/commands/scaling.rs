@@ -52,6 +52,12 @@ pub struct RemoveArgs {
 pub async fn rebalance(args: &RebalanceArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let admin = client(global).await?.admin();
     let answer = with_timeout(global, "cluster rebalance", async { Ok(admin.rebalance(args.execute).await?) }).await?;
+    let is_balanced = answer.moves == 0 && answer.nodes.iter().all(|node| node.leaders == node.leaders_after);
+    if is_balanced && answer.task.is_none() && !output.json {
+        show_shares(&answer, output);
+        output.line("The cluster is balanced.");
+        return Ok(Exit::Ok.into());
+    }
     report(&admin, &answer, args.wait, "quorate cluster rebalance --execute", global, output).await
 }
 
@@ -86,7 +92,7 @@ async fn report(
     Ok(Exit::Ok.into())
 }
 
-fn show(answer: &ScalingResponse, command: &str, output: &Output) {
+fn show_shares(answer: &ScalingResponse, output: &Output) {
     let change = |now: u32, after: u32| if now == after { now.to_string() } else { format!("{now} -> {after}") };
     let row = |node: &NodeShare| {
         let (replicas, leaders) =
@@ -94,6 +100,10 @@ fn show(answer: &ScalingResponse, command: &str, output: &Output) {
         vec![node.name.clone(), node.fault_domain.clone(), replicas, leaders]
     };
     output.table(&["node", "fault domain", "replicas", "leaders"], answer.nodes.iter().map(row).collect(), &[2, 3]);
+}
+
+fn show(answer: &ScalingResponse, command: &str, output: &Output) {
+    show_shares(answer, output);
     let moves = plural(answer.moves, "replica");
     match &answer.task {
         Some(task) => output.line(&format!("Task {} has started, and will copy {moves}.", task.id)),

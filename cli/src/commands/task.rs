@@ -112,10 +112,10 @@ fn movement(t: &TaskDescription) -> String {
 fn state(t: &TaskDescription) -> String {
     match (t.state.as_str(), t.leader_index) {
         ("learning", _) if t.snapshot_bytes > 0 => {
-            format!("learning, {} MiB of snapshot received", t.snapshot_bytes.div_ceil(1 << 20))
+            format!("copied {} MiB", t.snapshot_bytes.div_ceil(1 << 20))
         }
-        ("learning", goal) if goal > 0 => format!("learning, {} of {goal}", t.replica_index),
-        ("running", _) => format!("{} of {} moved", t.moves_done, t.moves_planned),
+        ("learning", goal) if goal > 0 => format!("copied {}/{goal}", t.replica_index),
+        ("running", _) => format!("moved {}/{}", t.moves_done, t.moves_planned),
         _ => t.state.clone(),
     }
 }

@@ -20,9 +20,9 @@ pub struct DevArgs {
     /// Directory for all data and logs; created if it is missing
     #[arg(long, default_value = "quorate-data")]
     pub data: PathBuf,
-    /// Number of data nodes, 3 to 9; restart with more to try `quorate cluster rebalance`
-    #[arg(long, default_value_t = NODES, value_parser = clap::value_parser!(u64).range(NODES..=MAX_NODES))]
-    pub nodes: u64,
+    /// Number of data nodes, 3 to 9; restart with more to try `quorate cluster rebalance` [default: as before, or 3]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(NODES..=MAX_NODES))]
+    pub nodes: Option<u64>,
     /// First of the 70 ports that the cluster uses
     #[arg(long, default_value_t = quorate_chaos::cluster::layout::DEFAULT_BASE_PORT)]
     pub port_base: u16,

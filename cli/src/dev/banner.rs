@@ -52,10 +52,13 @@ fn diagram(setup: &Setup, state: &ClusterState, elapsed: Duration) -> Vec<String
         let leads = found.is_some_and(|n| n.state == "leader");
         format!("{}{}", ports.observer(id), if leads { " *" } else { "" })
     };
+    let data_nodes = || state.nodes.iter().filter(|node| node.role == "server");
     let led = |id: u64| {
         let led: Vec<String> =
             state.topic.partition.iter().filter(|p| p.leader_node == id).map(|p| p.partition.to_string()).collect();
-        if led.is_empty() {
+        if !data_nodes().any(|node| node.id == id) {
+            "removed".to_owned()
+        } else if led.is_empty() {
             "leads nothing".to_owned()
         } else {
             format!("leads {TOPIC}/{}", led.join(","))
@@ -65,7 +68,7 @@ fn diagram(setup: &Setup, state: &ClusterState, elapsed: Duration) -> Vec<String
         format!(
             "Ready in {:.1} s: 3 observers, {} data nodes, topic {TOPIC} with {PARTITIONS} partitions.",
             elapsed.as_secs_f64(),
-            ports.nodes
+            data_nodes().count()
         ),
         String::new(),
         row(&|id| format!("observer-{id}")),

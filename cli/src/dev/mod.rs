@@ -10,6 +10,7 @@ mod processes;
 mod ready;
 mod setup;
 
+use std::cell::Cell;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -29,14 +30,15 @@ pub async fn run(args: &DevArgs, output: &Output) -> Result<ExitCode, CliError> 
     let setup = &Setup::prepare(args)?;
     let mut signals = Signals::install()?;
     let mut processes = Processes::start(setup, args.restart_observers.0)?;
+    let expected_nodes = Cell::new(setup.ports.nodes);
     let ready = tokio::select! {
         biased;
         () = signals.recv() => {
             processes.stop(&mut signals).await;
             return Ok(Exit::Ok.into());
         }
-        failed = processes.first_exit() => Err(failed),
-        ready = tokio::time::timeout(START_TIMEOUT, ready::wait(setup, output)) => match ready {
+        failed = processes.first_exit(&expected_nodes, output) => Err(failed),
+        ready = tokio::time::timeout(START_TIMEOUT, ready::wait(setup, &expected_nodes, output)) => match ready {
             Ok(ready) => ready,
             Err(_) => Err(CliError::error(format!("not ready after {START_TIMEOUT:?}; see {}", setup.logs()))),
         },

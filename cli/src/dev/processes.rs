@@ -1,5 +1,6 @@
 //! Starts, restarts and stops the processes of a development cluster.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -33,6 +34,10 @@ const LOG_TAIL_LINES: usize = 12;
 struct ProcessSpec {
     command: &'static str,
     name: String,
+}
+
+fn was_refused(process: &ProcessSpec, status: ExitStatus) -> bool {
+    process.command == "server" && status.code() == Some(EXIT_REFUSED)
 }
 
 /// The observers and the data nodes' supervisors.
@@ -106,9 +111,15 @@ impl<'a> Processes<'a> {
         exit
     }
 
-    /// Completes when any process exits, which is an error during startup.
-    pub async fn first_exit(&mut self) -> CliError {
-        let (process, status) = self.next_exit().await;
+    /// Completes when a process exits, which is an error during startup. The exception is a data node that was removed
+    /// from the cluster, which is subtracted from `expected_nodes`.
+    pub async fn first_exit(&mut self, expected_nodes: &Cell<u64>, output: &Output) -> CliError {
+        let (mut process, mut status) = self.next_exit().await;
+        while was_refused(&process, status) && expected_nodes.get() > NODES {
+            expected_nodes.set(expected_nodes.get() - 1);
+            self.on_exit(process, status, output);
+            (process, status) = self.next_exit().await;
+        }
         let files = &self.setup.files;
         let log_tail = [files.output(&process.name), files.log(&process.name)].map(|path| tail(&path)).concat();
         CliError::error(format!("{} did not start ({status}):\n{}", process.name, log_tail.trim_end()))
@@ -138,7 +149,7 @@ impl<'a> Processes<'a> {
     }
 
     fn on_exit(&mut self, process: ProcessSpec, status: ExitStatus, output: &Output) {
-        if process.command == "server" && status.code() == Some(EXIT_REFUSED) {
+        if was_refused(&process, status) {
             let log = self.setup.files.log(&process.name);
             return output.note(&format!(
                 "{} was removed or refused, and has exited; see {}",

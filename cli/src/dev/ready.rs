@@ -1,5 +1,6 @@
 //! Waits until the cluster serves, and creates the example topic.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
@@ -21,8 +22,9 @@ pub struct ClusterState {
     pub topic: TopicDescription,
 }
 
-/// Waits until every node is up and every partition of `orders` has a leader.
-pub async fn wait(setup: &Setup, output: &Output) -> Result<ClusterState, CliError> {
+/// Waits until `expected_nodes` data nodes are up, a number that may fall meanwhile, and every
+/// partition of `orders` has a leader.
+pub async fn wait(setup: &Setup, expected_nodes: &Cell<u64>, output: &Output) -> Result<ClusterState, CliError> {
     let progress = Progress::new(output);
     progress.update("starting three observers");
     let builder = Client::builder().observers(setup.ports.observers()).client_id("quorate-dev");
@@ -34,8 +36,8 @@ pub async fn wait(setup: &Setup, output: &Output) -> Result<ClusterState, CliErr
         match admin.list_nodes().await {
             Ok(list) => {
                 let up = list.nodes.iter().filter(|node| node.role == "server" && node.health == "up").count() as u64;
-                progress.update(&format!("{up} of {} data nodes are up", setup.ports.nodes));
-                if up >= setup.ports.nodes {
+                progress.update(&format!("{up} of {} data nodes are up", expected_nodes.get()));
+                if up >= expected_nodes.get() {
                     break list.nodes;
                 }
             }

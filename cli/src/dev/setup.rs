@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quorate_chaos::cluster::layout::{FileLayout, Hosts, PortLayout, NODES, PORT_COUNT};
+use quorate_chaos::cluster::layout::{FileLayout, Hosts, PortLayout, MAX_NODES, NODES, PORT_COUNT};
 use quorate_chaos::cluster::parent_pipe::ParentPipe;
 use quorate_chaos::workload::orders;
 use quorate_proto::ids::ClusterId;
@@ -48,7 +48,8 @@ impl Setup {
         let hosts = if args.hosts.is_empty() { Hosts::Loopback } else { Hosts::Namespaces };
         let ports = PortLayout::new(args.port_base, hosts);
         let (kafka, console) = (args.kafka_port.unwrap_or(ports.kafka), args.console_port.unwrap_or(ports.console));
-        let ports = PortLayout { kafka, console, nodes: args.nodes, ..ports };
+        let before = (NODES..=MAX_NODES).rfind(|id| files.config(&format!("node-{id}")).exists());
+        let ports = PortLayout { kafka, console, nodes: args.nodes.or(before).unwrap_or(NODES), ..ports };
         check_ports(ports)?;
         if marker.is_some() && files.is_secure() != args.secure {
             let (was, fix) = if args.secure { ("without", "leave it out") } else { ("with", "add it") };
@@ -287,7 +288,7 @@ mod tests {
     fn args(data: &Path, base: u16) -> DevArgs {
         DevArgs {
             data: data.to_path_buf(),
-            nodes: NODES,
+            nodes: None,
             shards: Vec::new(),
             port_base: base,
             kafka_port: None,
@@ -312,6 +313,16 @@ mod tests {
         assert_eq!(fs::read_to_string(again.files.marker()).expect("marker"), id);
         drop(again);
         assert!(Setup::prepare(&DevArgs { secure: true, ..args }).is_err(), "a directory keeps its mode");
+    }
+
+    #[test]
+    fn a_directory_keeps_its_number_of_nodes() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let ports = quorate_chaos::cluster::layout::ReservedPorts::find().expect("ports");
+        let nodes = |nodes| {
+            Setup::prepare(&DevArgs { nodes, ..args(dir.path(), ports.ports.base) }).expect("prepared").ports.nodes
+        };
+        assert_eq!([None, Some(5), None].map(nodes), [3, 5, 5]);
     }
 
     #[test]

@@ -117,6 +117,8 @@ fn a_removal_honours_pins_can_be_cancelled_and_works_for_a_dead_node() {
     under_load(&mut cluster, 1, |cluster| {
         let task = json(cluster, "node remove node-4")["task"]["task"].to_string();
         refused(cluster, "cluster rebalance", &format!("task {task} is already"));
+        refused(cluster, "node undrain node-4", "is being removed");
+        refused(cluster, "leader handoff safe/0 --to node-4", "is being removed");
         until("a finished move", || (json(cluster, &format!("task show {task}"))["moves_done"] != 0).then_some(()));
         assert_eq!(json(cluster, &format!("task cancel {task}"))["state"], "cancelled");
         let ended = |task: &Value| task["ended_at_us"] != 0;
@@ -134,6 +136,8 @@ fn a_removal_honours_pins_can_be_cancelled_and_works_for_a_dead_node() {
     wait_until_healthy(&cluster);
     cluster.dev_pid().expect("runs").signal(Signal::CONT).expect("our child");
     until("the refusal", || cluster.dev_output().contains("node-4 was removed").then_some(()));
+    cluster.interrupt().expect("stops");
+    cluster.restart().expect("`quorate dev` starts without the removed node");
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn row(task: &TaskDescription) -> Markup {
                     div.muted { @if !task.waits_for.is_empty() { "waits for " (task.waits_for) } }
                 } @else if task.ended_at_us == 0 {
                     progress value=(task.replica_index) max=(task.leader_index.max(1)) aria-label="Entries copied" {}
-                    div.muted { (task.waits_for) }
+                    div.muted { @if !task.waits_for.is_empty() { "waits for " (task.waits_for) } }
                 } @else {
                     "ended " (format::time(task.ended_at_us)) div.muted { (task.cancel_reason) }
                 }

@@ -9,6 +9,8 @@ use quorate_proto::time::BootTime;
 
 /// A client may run ahead of its rate by this much.
 const BURST: Duration = Duration::from_millis(250);
+/// A client that is ahead of its rate asks again after this long at most, because the quota may be raised meanwhile.
+const MAX_DELAY: Duration = Duration::from_secs(1);
 /// Retry delay for a client that has too many bytes in flight.
 const IN_FLIGHT_DELAY: Duration = Duration::from_millis(100);
 /// Idle accounts are dropped once there are this many accounts.
@@ -111,7 +113,7 @@ pub enum QuotaExceeded {
     Rate {
         /// The configured rate.
         limit: u64,
-        /// When the client is within its rate again.
+        /// When the client should try again.
         retry_after: Duration,
     },
     /// [`Quota::max_bytes`].
@@ -145,11 +147,11 @@ impl QuotaAccount {
         state.in_flight == 0 && state.paid_until <= now
     }
 
-    /// How long the client must wait to be within its rate, if at all.
+    /// How long the client must wait before it asks again, at most one second. `None` if it is within its rate.
     #[must_use]
     pub fn delay(&self, now: BootTime) -> Option<Duration> {
         let ahead = self.state().paid_until.since(now);
-        Some(ahead.saturating_sub(BURST)).filter(|delay| !delay.is_zero())
+        Some(ahead.saturating_sub(BURST).min(MAX_DELAY)).filter(|delay| !delay.is_zero())
     }
 
     /// Charges `bytes` to the rate.
@@ -232,6 +234,7 @@ mod tests {
         quota.set(Quota { bytes_per_second: 1, max_bytes: 0 });
         account.acquire(1_000, START).expect("the first");
         assert!(account.acquire(1, START).is_err());
+        assert_eq!(account.delay(START), Some(MAX_DELAY), "a waiting client notices the change soon");
         quota.set(Quota { bytes_per_second: 1_000_000, max_bytes: 0 });
         assert!(account.acquire(1, START).is_ok());
     }

@@ -1,10 +1,11 @@
 //! Requests that place partition leaders: handoff, pin and drain (protocol H1, H2).
 
+use quorate_proto::ids::NodeId;
 use quorate_proto::refusal::{Reason, Refusal};
 
 use super::lookup::{self, PartitionName};
 use crate::arbiter::{plan_handoff, serving_leader};
-use crate::directory::CommandKind;
+use crate::directory::{CommandKind, Directory};
 use crate::observer::context::{AdminCall, Context};
 use crate::observer::control::{Controller, HandoffRequest, HANDOFF_TIMEOUT};
 use crate::policy::Policy;
@@ -23,6 +24,7 @@ pub fn hand_off<P: Policy>(
     let partition = lookup::partition(inputs.directory, name)?;
     let (group, to) = (partition.group, lookup::node(inputs.directory, to)?);
     let subject = inputs.directory.label(group);
+    check_stays(inputs.directory, to)?;
     if controller.handoffs().running(group).is_some() || controller.arbiter().is_pending(group) {
         let what = "another election or handoff of the partition is in progress";
         return Err(Refusal::new(Reason::Busy, what, subject, "repeat the call").retry_after(HANDOFF_TIMEOUT));
@@ -50,5 +52,17 @@ pub fn unpin<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, name: Partiti
 pub fn drain<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, name: &str, draining: bool) -> Result<(), Refusal> {
     ctx.ensure_leading(name)?;
     let node = lookup::node(ctx.directory(), name)?;
+    if !draining {
+        check_stays(ctx.directory(), node)?;
+    }
     ctx.propose_admin(call, CommandKind::SetDraining { node, draining }, name)
+}
+
+/// A node that is being removed must not get leaders.
+fn check_stays(directory: &Directory, node: NodeId) -> Result<(), Refusal> {
+    let Some(removal) = directory.scaling().running().filter(|task| task.leaving.contains(&node)) else {
+        return Ok(());
+    };
+    let action = format!("to keep it, run `quorate task cancel {}`", removal.id.get());
+    Err(Refusal::new(Reason::RefusedUnsafe, "the node is being removed", directory.node_name(node), action))
 }
