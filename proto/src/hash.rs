@@ -1,6 +1,11 @@
-//! The truncated BLAKE3 hashes in a batch's descriptor table, and the IDs of named producers.
+//! The hashes in a batch's descriptor table, the checksums in a partition's digest, and the IDs of named producers.
+//!
+//! A hash that identifies something is truncated BLAKE3, because a client may search for collisions. A hash that only
+//! detects accidents is XXH3, which is ten times as fast for a kilobyte.
 
 use std::fmt;
+
+use xxhash_rust::xxh3::{xxh3_128, xxh3_64, xxh3_64_with_seed};
 
 use crate::ids::{ProducerId, TopicId};
 
@@ -57,32 +62,32 @@ hash! {
 /// Hash of an idempotency key. Never [`KeyHash::NONE`].
 #[must_use]
 pub fn key_hash(idempotency_key: &[u8]) -> KeyHash {
-    KeyHash::cut(blake3_128(&[idempotency_key]))
+    KeyHash::cut(blake3_128(idempotency_key))
 }
 
 /// Hash of a record key. Never [`RecordKeyHash::NONE`].
 #[must_use]
 pub fn record_key_hash(record_key: &[u8]) -> RecordKeyHash {
-    RecordKeyHash::cut(blake3_128(&[record_key]))
+    RecordKeyHash::cut(blake3_128(record_key))
 }
 
 /// Hash of the record key and payload, excluding headers and timestamps (I7). Never [`PayloadHash::NONE`].
 ///
-/// The input is the key's length as a little-endian u64 (`u64::MAX` if there is no key), the key and the payload.
+/// It is XXH3-64 of the payload. The seed is XXH3-64 of the key, or 0 if there is no key.
 #[must_use]
 pub fn payload_hash(record_key: Option<&[u8]>, payload: &[u8]) -> PayloadHash {
-    let length = record_key.map_or(u64::MAX, |key| key.len() as u64);
-    PayloadHash::cut(blake3_128(&[&length.to_le_bytes(), record_key.unwrap_or_default(), payload]))
+    PayloadHash::cut(xxh3_64_with_seed(payload, record_key.map_or(0, xxh3_64)).into())
 }
 
-/// The first 16 bytes of the BLAKE3 hash of the concatenated `parts`, as a little-endian number.
-fn blake3_128(parts: &[&[u8]]) -> u128 {
-    let hash = match parts {
-        // The one-shot function is faster than a `Hasher` for short keys.
-        [part] => blake3::hash(part),
-        _ => parts.iter().fold(&mut blake3::Hasher::new(), |hasher, part| hasher.update(part)).finalize(),
-    };
-    crate::le::u128_at(hash.as_bytes(), 0)
+/// XXH3-128 of `bytes`, little-endian.
+#[must_use]
+pub fn checksum_128(bytes: &[u8]) -> [u8; 16] {
+    xxh3_128(bytes).to_le_bytes()
+}
+
+/// The first 16 bytes of the BLAKE3 hash, as a little-endian number.
+fn blake3_128(bytes: &[u8]) -> u128 {
+    crate::le::u128_at(blake3::hash(bytes).as_bytes(), 0)
 }
 
 /// The ID of the producer with this name in a topic, with session number 0. Never [`ProducerId::NONE`].
@@ -122,5 +127,6 @@ mod tests {
             u128::from_le_bytes(*b"\xaf\x13\x49\xb9\xf5\xf9\xa1\xa6\xa0\x40\x4d\xea\x36\xdc\xc9\x49")
         );
         assert_eq!(record_key_hash(b"").0, u64::from_le_bytes(*b"\xaf\x13\x49\xb9\xf5\xf9\xa1\xa6"));
+        assert_eq!(payload_hash(None, b"").0, 0x2d06_8005_38d3_94c2, "XXH3-64 of the empty input");
     }
 }

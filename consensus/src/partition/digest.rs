@@ -3,9 +3,12 @@
 use std::fmt;
 
 use bytes::Bytes;
+use quorate_proto::hash::checksum_128;
 
-/// For each stored batch, the BLAKE3 hash of the previous digest, the prefix and the body. It therefore depends only on
-/// the log up to the high watermark. All zeros at offset 0.
+/// For each stored batch, the BLAKE3 hash of the previous digest and the checksums of the prefix and the body. It
+/// therefore depends only on the log up to the high watermark. All zeros at offset 0.
+///
+/// It detects damage and divergence. It is no proof against forgery, because the checksums are not cryptographic.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest([u8; 32]);
 
@@ -13,9 +16,11 @@ impl Digest {
     /// The digest after one more stored batch.
     #[must_use]
     pub fn chain(self, prefix: &[u8], body: &[u8]) -> Self {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(&self.0).update(prefix).update(body);
-        Self(*hasher.finalize().as_bytes())
+        let mut block = [0; 64];
+        block[..32].copy_from_slice(&self.0);
+        block[32..48].copy_from_slice(&checksum_128(prefix));
+        block[48..].copy_from_slice(&checksum_128(body));
+        Self(*blake3::hash(&block).as_bytes())
     }
 
     /// The bytes, for reports and state.

@@ -48,6 +48,12 @@ impl BatchBuilder {
         Self { options, ..Self::default() }
     }
 
+    /// Allocates space for `count` more records of `bytes` in total, so that they are copied only once.
+    pub fn reserve(&mut self, count: usize, bytes: usize) {
+        self.table.reserve(count);
+        self.section.reserve(bytes);
+    }
+
     /// The number of records added.
     #[must_use]
     pub fn count(&self) -> usize {

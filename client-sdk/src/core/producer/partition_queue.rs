@@ -183,6 +183,7 @@ impl<T> PartitionQueue<T> {
         let records = self.take_for_batch(shared);
         let priority = records.first().map(|first| first.record.priority).unwrap_or_default();
         let mut builder = BatchBuilder::new(BatchOptions { priority, ..shared.options });
+        builder.reserve(records.len(), records.iter().map(|queued| queued.size as usize).sum());
         for queued in &records {
             builder.push(&queued.record.content).expect("records were validated in `send`, and batches are small");
         }
