@@ -219,6 +219,8 @@ impl Writer {
         let mut last_purge = Instant::now();
         // Groups that pinned old files in the last purge, and whose keys have been rewritten since.
         let mut refreshed = BTreeSet::new();
+        // Each write empties the batch and keeps its buffer.
+        let mut batch = LogBatch::default();
         loop {
             let max_bytes = if purger.is_rewriting() { BATCH_BYTES_DURING_PURGE } else { usize::MAX };
             let taken = self.shared.take(self.config.batch_bytes.min(max_bytes), self.config.purge_interval);
@@ -230,7 +232,7 @@ impl Writer {
                     self.shared.flush_begins();
                     purger.interrupt();
                 }
-                self.write(requests, !purger.is_rewriting(), &mut flushes);
+                self.write(requests, &mut batch, !purger.is_rewriting(), &mut flushes);
             }
             let due = self.config.purge_interval * if idle { 1 } else { BUSY_PURGE_FACTOR };
             if let Some(found) = purger.take_result() {
@@ -257,20 +259,19 @@ impl Writer {
     }
 
     /// Performs one group commit. `split` allows it to span several records.
-    fn write(&self, requests: Vec<WalRequest>, split: bool, flushes: &mut u64) {
+    fn write(&self, requests: Vec<WalRequest>, batch: &mut LogBatch, split: bool, flushes: &mut u64) {
         let bytes: usize = requests.iter().map(weight).sum();
-        let mut batch = LogBatch::with_capacity(requests.len() * 4);
         let mut began = None;
         for request in &requests {
             match request {
-                WalRequest::Persist(write) => self.add(&mut batch, write),
+                WalRequest::Persist(write) => self.add(batch, write),
                 WalRequest::DeleteGroup { group } => batch.add_command(group.get(), Command::Clean),
                 WalRequest::Canary | WalRequest::Token { .. } | WalRequest::Fetch { .. } => {}
             }
             if split && batch.approximate_size() >= RECORD_BYTES {
                 // A power loss may keep any part of these records; see `find_torn_record` in `verify.rs`.
                 began.get_or_insert_with(|| self.shared.flush_begins());
-                self.append(std::mem::take(&mut batch), false);
+                self.append(batch, false);
             }
         }
         let canary = requests.iter().any(|request| matches!(request, WalRequest::Canary));
@@ -288,9 +289,9 @@ impl Writer {
 
     /// Appends `batch` with the next flush number (B2) and flushes. Returns the end time and the duration. `began` is
     /// the time at which earlier records of this group commit were appended, if there are any.
-    fn flush(&self, mut batch: LogBatch, began: Option<BootTime>, flushes: &mut u64) -> (BootTime, Duration) {
+    fn flush(&self, batch: &mut LogBatch, began: Option<BootTime>, flushes: &mut u64) -> (BootTime, Duration) {
         *flushes += 1;
-        self.put(&mut batch, GroupId(META_GROUP), FLUSHES, flushes.to_be_bytes().to_vec());
+        self.put(batch, GroupId(META_GROUP), FLUSHES, flushes.to_be_bytes().to_vec());
         let started = began.unwrap_or_else(|| self.shared.flush_begins());
         self.append(batch, true);
         let at = self.shared.flush_ended();
@@ -301,8 +302,8 @@ impl Writer {
         (at, at.since(started))
     }
 
-    fn append(&self, mut record: LogBatch, flush: bool) {
-        if let Err(error) = self.engine.write(&mut record, flush) {
+    fn append(&self, record: &mut LogBatch, flush: bool) {
+        if let Err(error) = self.engine.write(record, flush) {
             self.shared.poison(&format!("append failed: {error}"));
         }
     }
@@ -359,7 +360,7 @@ impl Writer {
             fresh.insert(id);
         }
         if !batch.is_empty() {
-            self.flush(batch, None, flushes);
+            self.flush(&mut batch, None, flushes);
         }
         if !held_by_entries.is_empty() {
             let groups = held_by_entries.into_iter().map(GroupId).collect();

@@ -1,6 +1,7 @@
 //! The interface to the storage threads: one queue of commands each. A group always uses the same queue. Groups are
 //! named by their storage IDs.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
@@ -28,17 +29,25 @@ use super::snapshot::staging::CompleteSnapshot;
 /// Appends are buffered until the next tick, any other command, or this many bytes.
 const MAX_BUFFERED_BYTES: u64 = 128 * 1024;
 
-/// Appends that have not been sent to the storage thread yet.
+/// Appends that have not been sent to the storage thread yet. Those of one group are merged, and written at once.
 #[derive(Default)]
 struct BufferedAppends {
-    commands: Vec<Command>,
+    groups: BTreeMap<GroupId, Append>,
     bytes: u64,
+}
+
+/// Consecutive applied entries of one group.
+pub(super) struct Append {
+    pub entries: Vec<AppliedEntry>,
+    pub bytes: u64,
+    /// The group's bytes in the queue.
+    pub queued_bytes: Arc<AtomicU64>,
 }
 
 pub(super) enum Command {
     Open { group: GroupId },
     CommitSnapshot { group: GroupId, snapshot: CompleteSnapshot, reply: Sender<Result<Checkpoint, StorageError>> },
-    Append { group: GroupId, entries: Vec<AppliedEntry>, bytes: u64, queued_bytes: Arc<AtomicU64> },
+    Append(GroupId, Append),
     Checkpoint { group: GroupId, index: LogIndex, term: Term, state: Bytes },
     BuildSnapshot { group: GroupId, to: ReplicaId },
     Staged { group: GroupId, checkpoint: Checkpoint },
@@ -83,10 +92,11 @@ impl Queue {
         self.buffered.lock().expect("no thread panics while it holds the queue")
     }
 
-    /// Sends the buffered appends and then `command`, which preserves the order of the calls.
+    /// Sends the buffered appends and then `command`, which preserves the order of each group's calls.
     fn send(&self, command: Option<Command>) {
         let mut buffered = self.buffered();
-        for command in buffered.commands.drain(..).chain(command) {
+        let appends = std::mem::take(&mut buffered.groups).into_iter();
+        for command in appends.map(|(group, append)| Command::Append(group, append)).chain(command) {
             // The thread ends only after `stop` or after reporting `Failed`, so a failed send loses nothing that was
             // promised.
             let _ = self.commands.send(command);
@@ -136,11 +146,13 @@ impl StorageHandle {
             .sum::<usize>() as u64;
         queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let command = Command::Append { group, entries, bytes, queued_bytes: Arc::clone(queued_bytes) };
         let queue = self.queue(group);
         let mut buffered = queue.buffered();
         buffered.bytes += bytes;
-        buffered.commands.push(command);
+        let first = || Append { entries: Vec::new(), bytes: 0, queued_bytes: Arc::clone(queued_bytes) };
+        let append = buffered.groups.entry(group).or_insert_with(first);
+        append.entries.extend(entries);
+        append.bytes += bytes;
         if buffered.bytes >= MAX_BUFFERED_BYTES {
             drop(buffered);
             queue.send(None);
@@ -156,7 +168,7 @@ impl StorageHandle {
     /// Whether appends are buffered.
     #[must_use]
     pub fn has_buffered(&self) -> bool {
-        self.queues.iter().any(|queue| !queue.buffered().commands.is_empty())
+        self.queues.iter().any(|queue| !queue.buffered().groups.is_empty())
     }
 
     /// The queued bytes of all groups.

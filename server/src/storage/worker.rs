@@ -18,7 +18,7 @@ use quorate_proto::ids::{GroupId, LogIndex, ReplicaId};
 use super::checkpoint::Checkpoint;
 use super::error::StorageError;
 use super::file;
-use super::handle::{Command, Queue, Read, StorageHandle};
+use super::handle::{Append, Command, Queue, Read, StorageHandle};
 use super::hang_detector::HangDetector;
 use super::integrity::scrub;
 use super::keys::runs::key_blocks;
@@ -415,7 +415,7 @@ impl<F: Fn(StorageNotice)> Worker<F> {
                 };
                 let _ = reply.send(placed);
             }
-            Command::Append { group, entries, bytes, queued_bytes: waiting } => {
+            Command::Append(group, Append { entries, bytes, queued_bytes: waiting }) => {
                 self.retry_while_disk_full(|worker| worker.files(group)?.append(&entries))?;
                 drop(entries);
                 self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);

@@ -365,14 +365,13 @@ fn filled_steps(from: u64, to: u64) -> Range<u64> {
     from - from % WRITE_BACK_STEP..to - to % WRITE_BACK_STEP
 }
 
-/// Writes all buffers at `position`. It seeks first, because the file's cursor is wrong after a truncation.
-fn write_all_vectored(mut file: &File, slices: &mut [IoSlice<'_>], position: u64) -> std::io::Result<()> {
-    use std::io::{Seek, SeekFrom};
-    file.seek(SeekFrom::Start(position))?;
+/// Writes all buffers at `position`.
+fn write_all_vectored(file: &File, slices: &mut [IoSlice<'_>], mut position: u64) -> std::io::Result<()> {
     let mut rest = slices;
     while !rest.is_empty() {
         let window = rest.len().min(MAX_IOVECS);
-        let written = file.write_vectored(&rest[..window])?;
+        let written = rustix::io::pwritev(file, &rest[..window], position)?;
+        position += written as u64;
         if written == 0 && rest[..window].iter().any(|buffer| !buffer.is_empty()) {
             return Err(std::io::ErrorKind::WriteZero.into());
         }
