@@ -49,17 +49,21 @@ services:
         --observers observer-1,observer-2,observer-3 --nodes node-1,node-2,node-3
     volumes: ["config:/etc/quorate"]
 
+  # Only the web console is published.
   observer-1:
     <<: *observer
     command: [observer, --config, /etc/quorate/observer-1/observer.toml]
+    ports: ["127.0.0.1:8101:8101"]
     volumes: ["config:/etc/quorate:ro", "observer-1:/var/lib/quorate"]
   observer-2:
     <<: *observer
     command: [observer, --config, /etc/quorate/observer-2/observer.toml]
+    ports: ["127.0.0.1:8102:8101"]
     volumes: ["config:/etc/quorate:ro", "observer-2:/var/lib/quorate"]
   observer-3:
     <<: *observer
     command: [observer, --config, /etc/quorate/observer-3/observer.toml]
+    ports: ["127.0.0.1:8103:8101"]
     volumes: ["config:/etc/quorate:ro", "observer-3:/var/lib/quorate"]
 
   node-1:

@@ -11,6 +11,7 @@ use super::{deploy, has_programs, output, read, text};
 use crate::common::{binary, quorate_offline};
 
 const CHART: &str = "helm/quorate";
+const CONSOLE_LISTEN: &str = "console_listen = \"0.0.0.0:8101\"";
 
 /// Fails on a warning too, such as a certificate that does not cover the advertised host.
 fn lint(role: &str, config: &Path) {
@@ -62,7 +63,9 @@ fn the_helm_chart_renders_valid_configurations() {
         let manifests = helm(&["template", "log"], &values).ok().text();
         let files = config_files(&manifests);
         assert_eq!(files.len(), count, "{:?}", files.keys());
+        assert!(manifests.contains("name: console, port: 8101"), "no service has the console's port");
         for (name, content) in files {
+            assert_eq!(content.contains(CONSOLE_LISTEN), name.contains("observer"), "{name}");
             let path = folder.path().join(name);
             std::fs::write(&path, content.replace("/etc/quorate-tls", text(&out))).expect("writable");
             match name {
@@ -95,6 +98,9 @@ fn the_compose_file_writes_valid_configurations() {
     for service in ["observer-1", "observer-2", "observer-3", "node-1", "node-2", "node-3"] {
         let config = argument(service, 2);
         assert!(read(config.as_ref()).contains(&format!("\"{service}:")), "{service} does not advertise its name");
+        let is_published = project["services"][service]["ports"][0]["target"] == 8101;
+        let serves_console = read(config.as_ref()).contains(CONSOLE_LISTEN);
+        assert_eq!([is_published, serves_console], [service.starts_with("observer"); 2], "{service}");
         lint(&argument(service, 0), config.as_ref());
     }
 }

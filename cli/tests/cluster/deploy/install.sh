@@ -19,6 +19,7 @@ sha256sum --check SHA256SUMS
 # Container images tell dpkg to skip documentation.
 dpkg --path-include='/usr/share/*' --install quorate_*.deb
 test -z "$(dpkg --verify quorate)"
+test "$(dpkg-deb --field quorate_*.deb Maintainer)" = "R&D / Ops <ops@example.org>"
 test -z "$(objdump --section-headers /usr/bin/quorate | grep -F .debug_info)"
 zgrep -q 'wait' /usr/share/man/man1/quorate-cluster-health.1.gz
 bash -c 'source /usr/share/bash-completion/completions/quorate && complete -p quorate'

@@ -22,7 +22,9 @@ fn the_installed_package_runs_a_secure_cluster() {
         return skipped("cannot create namespaces; this needs root");
     }
     let out = tempfile::tempdir().expect("a folder");
-    output(Command::new(deploy("package/build")).env("BINARY", binary()).env("OUT", out.path()).env("LEVEL", "1")).ok();
+    let mut build = Command::new(deploy("package/build"));
+    build.env("BINARY", binary()).env("OUT", out.path()).env("LEVEL", "1");
+    output(build.env("MAINTAINER", "R&D / Ops <ops@example.org>")).ok();
     let script = workspace().join("cli/tests/cluster/deploy/install.sh");
     output(isolated().arg(script).current_dir(&out).env_remove("QUORATE_OBSERVERS").env_remove("QUORATE_PROFILE")).ok();
 }

@@ -68,6 +68,7 @@ log_format = "{{ $values.logFormat }}"
 listen = "0.0.0.0:7101"
 peer_listen = "0.0.0.0:7201"
 metrics_listen = "0.0.0.0:9101"
+console_listen = "0.0.0.0:8101"
 initial_admin = "admin"
 {{- else }}
 listen = "0.0.0.0:7301"

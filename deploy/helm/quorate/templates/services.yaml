@@ -16,6 +16,9 @@ spec:
     - { name: client, port: {{ ternary 7301 7101 $isNode }} }
     - { name: peer, port: {{ ternary 7401 7201 $isNode }} }
     - { name: metrics, port: {{ ternary 9301 9101 $isNode }} }
+    {{- if not $isNode }}
+    - { name: console, port: 8101 }
+    {{- end }}
     {{- if and $isNode $.Values.kafka }}
     - { name: kafka, port: 9092 }
     {{- end }}

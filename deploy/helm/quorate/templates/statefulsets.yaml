@@ -33,7 +33,7 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      # On SIGTERM, a data node drains itself: it hands off its leaders for up to 20 s (drain_timeout_ms).
+      # On SIGTERM, a data node drains itself: it hands off its leaders and groups for up to 20 s (drain_timeout_ms).
       terminationGracePeriodSeconds: 60
       # Otherwise Quorate would be process 1, which the chaos job cannot kill from inside the container.
       shareProcessNamespace: true
@@ -71,6 +71,9 @@ spec:
             - { name: client, containerPort: {{ ternary 7301 7101 $isNode }} }
             - { name: peer, containerPort: {{ ternary 7401 7201 $isNode }} }
             - { name: metrics, containerPort: {{ ternary 9301 9101 $isNode }} }
+            {{- if not $isNode }}
+            - { name: console, containerPort: 8101 }
+            {{- end }}
             {{- if and $isNode $.Values.kafka }}
             - { name: kafka, containerPort: 9092 }
             {{- end }}
