@@ -21,7 +21,7 @@ def quorate(line: str, stdin: str = "") -> str:
 
 
 def screenshot(page, name: str) -> None:
-    page.screenshot(path=f"{os.environ['SCREENSHOTS']}/{name}.png")
+    page.screenshot(path=f"{os.environ['CONSOLE_TOOLS']}/screenshots/{name}.png")
 
 
 @pytest.fixture(scope="session")

@@ -33,15 +33,16 @@ def environment(folder: pathlib.Path, requirements: pathlib.Path) -> pathlib.Pat
     return python
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+def run_tests(folder: pathlib.Path, usage: str, tools_variable: str) -> int:
+    """Runs pytest in a folder that has a requirements.txt. The tests find DIR in the named environment variable."""
+    parser = argparse.ArgumentParser(description=usage.splitlines()[0])
     parser.add_argument("--tools", type=pathlib.Path, required=True)
     args, rest = parser.parse_known_args()
     tools = args.tools.resolve()
-    python = environment(tools / "venv", HERE / "requirements.txt")
-    pytest = [python, "-m", "pytest", "-q", "-rfEs", "-p", "no:cacheprovider", *rest]
-    return subprocess.run(pytest, cwd=HERE, env={**os.environ, "KAFKA_TOOLS": str(tools)}).returncode
+    python = environment(tools / "venv", folder / "requirements.txt")
+    pytest = [python, "-m", "pytest", "-q", "-rfEs", "--tb=short", "-p", "no:cacheprovider", *rest]
+    return subprocess.run(pytest, cwd=folder, env={**os.environ, tools_variable: str(tools)}).returncode
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_tests(HERE, __doc__, "KAFKA_TOOLS"))
