@@ -1,4 +1,4 @@
-"""What the tests share: the command line, confluent-kafka at its defaults, and single requests."""
+"""What the tests share: the command line, confluent-kafka at its defaults, single requests, and a load."""
 
 import importlib
 import json
@@ -6,6 +6,7 @@ import os
 import socket
 import struct
 import subprocess
+import threading
 import time
 import uuid
 
@@ -30,12 +31,12 @@ def quorate_json(*args, **options):
     return [json.loads(line) for line in quorate(*args, "--output", "json", **options).stdout.splitlines()]
 
 
-def until(what, poll):
+def until(what, poll, interval=0.02):
     """Polls until the result is true, and returns it."""
     deadline = time.monotonic() + LIMIT
     while not (result := poll()):
         assert time.monotonic() < deadline, f"{what}: timed out"
-        time.sleep(0.02)
+        time.sleep(interval)
     return result
 
 
@@ -232,3 +233,51 @@ def committed(group, topic):
     """The committed offset of each partition, according to the command line."""
     rows = quorate_json("group", "describe", group)[0]["partitions"]
     return [row["offset"] for row in rows if row["topic"].endswith(topic)]
+
+
+class Load(threading.Thread):
+    """Produces the numbers from 0 on, in turn to each partition, and notes every delivery report."""
+
+    def __init__(self, topic, partitions, **settings):
+        super().__init__(daemon=True)
+        self.topic, self.partitions, self.sent, self.is_stopping = topic, partitions, 0, False
+        self.client = producer(**{"enable.idempotence": True, **settings})
+        self.acknowledged, self.failed, self.reported_at = {}, [], []
+        self.start()
+        self.progress()
+
+    def run(self):
+        while not self.is_stopping:
+            self.client.produce(
+                self.topic, str(self.sent), partition=self.sent % self.partitions, on_delivery=self.report
+            )
+            self.sent += 1
+            self.client.poll(0)
+            time.sleep(0.002)
+
+    def report(self, error, record):
+        self.reported_at.append((time.monotonic(), record.partition()))
+        if error:
+            self.failed.append(int(record.value()))
+        else:
+            self.acknowledged[int(record.value())] = record.offset()
+
+    def progress(self):
+        """Waits until a new record has been acknowledged in each partition."""
+        first = self.sent + 50
+        turns = lambda: {number % self.partitions for number in range(first, self.sent) if number in self.acknowledged}
+        until("acknowledgements", lambda: len(turns()) == self.partitions)
+
+    def stop_and_audit(self):
+        """Checks that every acknowledged record is at its offset, that none is repeated, and their order."""
+        self.is_stopping = True
+        self.join()
+        assert self.client.flush(LIMIT) == 0
+        assert len(self.acknowledged) + len(self.failed) == self.sent
+        offsets = {}
+        for partition in range(self.partitions):
+            numbers = [int(record.value()) for record in read_all(self.topic, partition)]
+            assert numbers == sorted(set(numbers))
+            offsets |= {number: offset for offset, number in enumerate(numbers)}
+        assert self.acknowledged.items() <= offsets.items()
+        assert offsets.keys() - self.acknowledged.keys() <= set(self.failed)

@@ -4,24 +4,21 @@ import contextlib
 import os
 import signal
 import threading
-import time
 
 import pytest
 from confluent_kafka import KafkaError, KafkaException
 
 from support import (
     BOOTSTRAP,
-    LIMIT,
     Connection,
+    Load,
     committed,
     consumer,
     create_topic,
     fill,
     leader_of,
-    producer,
     quorate,
     quorate_json,
-    read_all,
     unique,
     until,
 )
@@ -55,53 +52,6 @@ def paused(*node_ids):
             # A supervisor may have replaced a node that did not respond.
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGCONT)
-
-
-class Load(threading.Thread):
-    """Produces the numbers from 0 on, in turn to each partition, and notes every delivery report."""
-
-    def __init__(self, topic, partitions, **settings):
-        super().__init__(daemon=True)
-        self.topic, self.partitions, self.sent, self.is_stopping = topic, partitions, 0, False
-        self.client = producer(**{"enable.idempotence": True, **settings})
-        self.acknowledged, self.failed = {}, []
-        self.start()
-        self.progress()
-
-    def run(self):
-        while not self.is_stopping:
-            self.client.produce(
-                self.topic, str(self.sent), partition=self.sent % self.partitions, on_delivery=self.report
-            )
-            self.sent += 1
-            self.client.poll(0)
-            time.sleep(0.002)
-
-    def report(self, error, record):
-        if error:
-            self.failed.append(int(record.value()))
-        else:
-            self.acknowledged[int(record.value())] = record.offset()
-
-    def progress(self):
-        """Waits until a new record has been acknowledged in each partition."""
-        first = self.sent + 50
-        turns = lambda: {number % self.partitions for number in range(first, self.sent) if number in self.acknowledged}
-        until("acknowledgements", lambda: len(turns()) == self.partitions)
-
-    def stop_and_audit(self):
-        """Checks that every acknowledged record is at its offset, that none is repeated, and their order."""
-        self.is_stopping = True
-        self.join()
-        assert self.client.flush(LIMIT) == 0
-        assert len(self.acknowledged) + len(self.failed) == self.sent
-        offsets = {}
-        for partition in range(self.partitions):
-            numbers = [int(record.value()) for record in read_all(self.topic, partition)]
-            assert numbers == sorted(set(numbers))
-            offsets |= {number: offset for offset, number in enumerate(numbers)}
-        assert self.acknowledged.items() <= offsets.items()
-        assert offsets.keys() - self.acknowledged.keys() <= set(self.failed)
 
 
 class Reader(threading.Thread):

@@ -49,11 +49,11 @@ const NO_TRANSACTIONS: ResponseError = ResponseError::TransactionalIdAuthorizati
 const CONCURRENT_PARTS: usize = 32;
 
 /// Serves Kafka clients on the current tokio runtime, until the node closes. Returns at once.
-pub fn serve(KafkaListener { mut incoming, broker, config, tls }: KafkaListener) {
+pub fn serve(KafkaListener { mut incoming, broker, config, tls, draining }: KafkaListener) {
     quorate_host::telemetry::describe(metric_help::METRICS);
     let cluster = Cluster::start(&config, tls);
     let initial_delay = Duration::from_millis(config.kafka_initial_rebalance_delay_ms);
-    let coordinator = Coordinator::start(Arc::clone(&cluster), initial_delay);
+    let coordinator = Coordinator::start(Arc::clone(&cluster), initial_delay, draining);
     let mut closing = broker.closing();
     let large_requests = ByteSemaphore::new(broker.limits().node_request_bytes);
     let listener = Arc::new(Listener {

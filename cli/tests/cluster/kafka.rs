@@ -8,8 +8,8 @@ use quorate_client::{LogTime, Partitioner, Record, Retention, StartAt};
 
 use crate::common::{binary, cluster, cluster_with_config, runtime, CommandOutput};
 
-/// Runs `kafka/clients/run.py` with these arguments for pytest.
-fn run_clients(cluster: &Cluster, args: &[&str]) {
+/// Runs `kafka/clients/run.py` with these arguments for pytest, and returns its output.
+pub fn run_clients(cluster: &Cluster, args: &[&str]) -> String {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").join("kafka/clients/run.py");
     let mut command = Command::new("python3");
     // The folder is kept between runs, so the clients are installed once.
@@ -22,6 +22,7 @@ fn run_clients(cluster: &Cluster, args: &[&str]) {
         crate::common::skipped(line);
     }
     assert!(done.status.success(), "{}\n{}\n{}", done.text(), done.stderr, cluster.logs());
+    done.text()
 }
 
 #[test]
@@ -37,6 +38,11 @@ fn confluent_kafka_consumes_in_groups() {
 #[test]
 fn confluent_kafka_loses_and_repeats_nothing_when_nodes_are_killed() {
     run_clients(&cluster(), &["test_faults.py"]);
+}
+
+#[test]
+fn confluent_kafka_commits_without_an_error_when_its_coordinator_is_stopped() {
+    run_clients(&cluster(), &["test_restart.py::test_no_commit_fails_when_the_coordinator_is_stopped"]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The groups that this node coordinates, each with its members and its leases.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -9,6 +10,7 @@ use kafka_protocol::ResponseError;
 use quorate_proto::groups::{truncate, GroupName, GROUPS_MAX};
 use quorate_proto::v1::MemberDescription;
 use quorate_server::limits::{BytePermit, ByteSemaphore};
+use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::lease::Lease;
@@ -103,13 +105,16 @@ pub(crate) struct Coordinator {
     initial_delay: Duration,
     memory: ByteSemaphore,
     groups: Mutex<HashMap<GroupName, Group>>,
+    /// The node is stopping, so every group is evacuated. Changed and read under the lock of `groups`.
+    is_stopping: AtomicBool,
 }
 
 impl Coordinator {
-    /// Starts the task that applies the timeouts.
-    pub fn start(cluster: Arc<Cluster>, initial_delay: Duration) -> Arc<Self> {
+    /// Starts the task that applies the timeouts. Once `draining` is true, it evacuates the groups and then drops it.
+    pub fn start(cluster: Arc<Cluster>, initial_delay: Duration, draining: watch::Receiver<bool>) -> Arc<Self> {
         let memory = ByteSemaphore::new(MEMBER_BYTES_MAX);
-        let coordinator = Arc::new(Self { cluster, initial_delay, memory, groups: Mutex::default() });
+        let coordinator =
+            Arc::new(Self { cluster, initial_delay, memory, groups: Mutex::default(), is_stopping: false.into() });
         let ticking = Arc::clone(&coordinator);
         tokio::spawn(async move {
             loop {
@@ -117,7 +122,20 @@ impl Coordinator {
                 ticking.tick();
             }
         });
+        tokio::spawn(Arc::clone(&coordinator).evacuate_on_drain(draining));
         coordinator
+    }
+
+    async fn evacuate_on_drain(self: Arc<Self>, mut draining: watch::Receiver<bool>) {
+        let _ = draining.wait_for(|draining| *draining).await;
+        {
+            let mut groups = lock(&self.groups);
+            self.is_stopping.store(true, Ordering::Relaxed);
+            groups.values_mut().for_each(|group| group.membership.evacuate());
+        }
+        while lock(&self.groups).values().any(|group| !group.membership.members().is_empty()) {
+            tokio::time::sleep(TICK).await;
+        }
     }
 
     fn tick(&self) {
@@ -193,6 +211,9 @@ impl Coordinator {
     /// A group that stays empty is removed by the next tick.
     fn with_group<T>(&self, name: &GroupName, change: impl FnOnce(&mut Group) -> T) -> Result<T, KafkaError> {
         let mut groups = lock(&self.groups);
+        if self.is_stopping.load(Ordering::Relaxed) && !groups.contains_key(name) {
+            return Err(ResponseError::NotCoordinator.into());
+        }
         if groups.len() >= GROUPS_MAX && !groups.contains_key(name) {
             return Err(ResponseError::CoordinatorNotAvailable.into());
         }

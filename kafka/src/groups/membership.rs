@@ -7,6 +7,8 @@
 //!
 //! The members compute the assignment themselves, so eager and cooperative assignors (KIP-429) need the same rules.
 //! Static members are specified by KIP-345.
+//!
+//! Before its node stops, a group is evacuated: it rebalances until no member owns a partition, and is then dissolved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,6 +19,8 @@ use kafka_protocol::ResponseError;
 use quorate_proto::groups::GROUP_MEMBERS_MAX;
 use quorate_server::limits::BytePermit;
 use tokio::sync::oneshot;
+
+use crate::wire::consumer::{owns_partitions, EMPTY_ASSIGNMENT};
 
 /// The memory for the members of one group, so that it cannot take all of the coordinator's.
 const GROUP_BYTES_MAX: usize = 8 << 20;
@@ -89,6 +93,11 @@ impl Member {
         self.joining.as_ref().is_some_and(|waiter| !waiter.is_closed())
     }
 
+    fn joins_as_owner(&self, protocol: &str) -> bool {
+        let subscription = self.profile.metadata(protocol).filter(|_| self.is_joining());
+        subscription.is_some_and(|metadata| owns_partitions(metadata.clone()).unwrap_or(false))
+    }
+
     /// A member that waits for an answer sends no heartbeats.
     fn is_waiting(&self) -> bool {
         self.is_joining() || self.syncing.as_ref().is_some_and(|waiter| !waiter.is_closed())
@@ -127,12 +136,23 @@ pub(crate) struct Membership {
     assignment_memory: Option<BytePermit>,
     /// How long an empty group waits for further members.
     initial_delay: Duration,
+    /// See [`Self::evacuate`].
+    is_evacuating: bool,
 }
 
 impl Membership {
     pub(super) fn new(initial_delay: Duration) -> Self {
         let (protocol, leader, members) = Default::default();
-        Self { phase: Phase::Empty, generation: 0, protocol, leader, members, assignment_memory: None, initial_delay }
+        Self {
+            phase: Phase::Empty,
+            generation: 0,
+            protocol,
+            leader,
+            members,
+            assignment_memory: None,
+            initial_delay,
+            is_evacuating: false,
+        }
     }
 
     /// The members, by ID.
@@ -164,6 +184,9 @@ impl Membership {
         can_skip_assignment: bool,
         now: Instant,
     ) -> Result<Answer<Joined>, ResponseError> {
+        if self.is_evacuating && self.members.is_empty() {
+            return Err(ResponseError::NotCoordinator);
+        }
         let sender = Sender { member_id, instance_id: profile.instance_id.as_deref() };
         let previous_id = match member_id {
             "" => self.static_member(sender.instance_id).cloned(),
@@ -235,7 +258,8 @@ impl Membership {
         if self.phase != Phase::Stable && sender.member_id == self.leader {
             (self.phase, self.assignment_memory) = (Phase::Stable, memory);
             for (id, member) in &mut self.members {
-                member.assignment = assignments.remove(id).unwrap_or_default();
+                member.assignment =
+                    if self.is_evacuating { EMPTY_ASSIGNMENT } else { assignments.remove(id).unwrap_or_default() };
             }
         }
         if self.phase == Phase::Stable {
@@ -269,7 +293,7 @@ impl Membership {
         }
         self.hear_from(sender, generation, now)?;
         match self.phase {
-            Phase::Syncing { .. } => Err(ResponseError::RebalanceInProgress),
+            Phase::Syncing { .. } if !self.is_evacuating => Err(ResponseError::RebalanceInProgress),
             _ => Ok(()),
         }
     }
@@ -283,6 +307,13 @@ impl Membership {
         self.remove(now, |other, _| *other == id);
         self.tick(now);
         Ok(())
+    }
+
+    /// Starts to send the members to another coordinator. That one will not accept their commits, so each member must
+    /// first commit and revoke its partitions here. An eager member does that before it joins again. A cooperative member
+    /// does it when it gets an empty assignment.
+    pub(super) fn evacuate(&mut self) {
+        self.is_evacuating = true;
     }
 
     /// Removes all members. They look for the coordinator and join again.
@@ -309,6 +340,7 @@ impl Membership {
                 self.begin_generation(now);
             }
             Phase::Syncing { deadline } if now >= deadline => self.remove(now, |_, member| member.syncing.is_none()),
+            Phase::Stable if self.is_evacuating => self.begin_rebalance(now),
             _ => {}
         }
     }
@@ -351,7 +383,14 @@ impl Membership {
         let Some((leader, _)) = present.max_by_key(|(id, _)| **id == self.leader) else { return };
         self.leader = leader.clone();
         self.protocol = self.elect_protocol();
-        self.generation = self.generation.checked_add(1).unwrap_or(1);
+        if self.is_evacuating && !self.members.values().any(|member| member.joins_as_owner(&self.protocol)) {
+            return self.dissolve();
+        }
+        // A cooperative member keeps committing while it joins. An evacuation creates no new owner, so it need not
+        // fence those commits.
+        if !self.is_evacuating {
+            self.generation = self.generation.checked_add(1).unwrap_or(1);
+        }
         self.phase = Phase::Syncing { deadline: now + self.rebalance_timeout() };
         metrics::counter!("quorate_kafka_rebalances_total").increment(1);
         let results: Vec<Joined> = self.members.keys().map(|id| self.joined(id)).collect();

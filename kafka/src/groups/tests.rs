@@ -3,9 +3,10 @@
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
-use ResponseError::{FencedInstanceId, IllegalGeneration, RebalanceInProgress, UnknownMemberId};
+use ResponseError::{FencedInstanceId, IllegalGeneration, NotCoordinator, RebalanceInProgress, UnknownMemberId};
 
 use super::*;
+use crate::wire::consumer::EMPTY_ASSIGNMENT;
 
 const SESSION: Duration = Duration::from_secs(10);
 const REBALANCE: Duration = Duration::from_secs(60);
@@ -13,6 +14,8 @@ const REBALANCE: Duration = Duration::from_secs(60);
 struct Fixture {
     group: Membership,
     now: Instant,
+    /// What members send when they join.
+    subscription: Bytes,
 }
 
 fn dynamic(member_id: &str) -> Sender<'_> {
@@ -25,7 +28,7 @@ fn ready<T>(mut answer: Answer<T>) -> Result<T, ResponseError> {
 
 impl Fixture {
     fn new(initial_delay: Duration) -> Self {
-        Self { group: Membership::new(initial_delay), now: Instant::now() }
+        Self { group: Membership::new(initial_delay), now: Instant::now(), subscription: Bytes::new() }
     }
 
     /// A stable group in generation 2, with the leader `a` and the member `b`.
@@ -62,7 +65,7 @@ impl Fixture {
             joined_at: SystemTime::UNIX_EPOCH,
             session_timeout: SESSION,
             rebalance_timeout: REBALANCE,
-            protocols: protocols.iter().map(|name| ((*name).to_owned(), Bytes::new())).collect(),
+            protocols: protocols.iter().map(|name| ((*name).to_owned(), self.subscription.clone())).collect(),
             topics: BTreeSet::new(),
             bytes: if new_id == "huge" { 8 << 20 } else { 1 },
             _memory: None,
@@ -171,4 +174,36 @@ fn a_client_outside_the_group_may_commit_only_while_it_is_empty() {
 fn one_group_cannot_take_all_of_the_coordinators_memory() {
     let refused = Fixture::with_two(None).join_with("", "huge", None, &["range"]).err();
     assert_eq!(refused, Some(ResponseError::GroupMaxSizeReached));
+}
+
+#[test]
+fn an_evacuation_lets_every_member_commit_before_it_sends_them_away() {
+    let mut fixture = Fixture::with_two(None);
+    fixture.group.evacuate();
+    fixture.pass(Duration::from_secs(1), &[], 2);
+    assert_eq!(fixture.group.heartbeat(dynamic("a"), 2, fixture.now), Err(RebalanceInProgress));
+    let a = fixture.join("a", "", None);
+    assert_eq!(fixture.commit(dynamic("b"), 2), Ok(()), "b has not joined yet");
+    let b = fixture.join("b", "", None);
+    assert_eq!([a, b].map(ready), [Err(NotCoordinator), Err(NotCoordinator)]);
+    assert_eq!(fixture.commit(dynamic("b"), 2), Err(UnknownMemberId));
+    assert_eq!(fixture.join_with("", "c", None, &["range"]).err(), Some(NotCoordinator));
+}
+
+#[test]
+fn an_evacuation_first_takes_the_partitions_from_cooperative_members() {
+    let mut fixture = Fixture::with_two(None);
+    fixture.group.evacuate();
+    // Version 1: the topic `t`, no user data, and the owned partition 7 of `t`.
+    let owner = b"\0\x01\0\0\0\x01\0\x01t\xff\xff\xff\xff\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\x07";
+    fixture.subscription = Bytes::from_static(owner);
+    let joined = [fixture.join("a", "", None), fixture.join("b", "", None)];
+    assert_eq!(joined.map(|joined| ready(joined).map(|joined| joined.generation)), [Ok(2), Ok(2)]);
+    assert_eq!(fixture.commit(dynamic("b"), 2), Ok(()), "it was sent during the join");
+    let assigned = [fixture.sync(dynamic("b"), 2), fixture.sync(dynamic("a"), 2)];
+    assert_eq!(assigned.map(ready), [Ok(EMPTY_ASSIGNMENT), Ok(EMPTY_ASSIGNMENT)]);
+    assert_eq!(fixture.commit(dynamic("b"), 2), Ok(()));
+    fixture.subscription = Bytes::from_static(b"\0\x01\0\0\0\x01\0\x01t\xff\xff\xff\xff\0\0\0\0");
+    let joined = [fixture.join("a", "", None), fixture.join("b", "", None)];
+    assert_eq!(joined.map(ready), [Err(NotCoordinator), Err(NotCoordinator)]);
 }

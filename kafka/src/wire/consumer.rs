@@ -1,7 +1,7 @@
 //! The consumer protocol: what the members of a group put into JoinGroup and SyncGroup.
 //!
-//! Every version of a subscription starts with its topics, and every version of an assignment with its partitions. The
-//! coordinator needs nothing else.
+//! Every version of a subscription starts with its topics, and every version of an assignment with its partitions. From
+//! version 1 on, a subscription also lists the partitions that the member still owns.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +11,32 @@ use super::reader::{nullable_length, Malformed, Reader};
 
 /// The `protocol_type` of consumers.
 pub(crate) const PROTOCOL_TYPE: &str = "consumer";
+/// An assignment without partitions, in version 0.
+pub(crate) const EMPTY_ASSIGNMENT: Bytes = Bytes::from_static(&[0; 10]);
 
 /// The topics of a `ConsumerProtocolSubscription`.
 pub(crate) fn subscribed_topics(metadata: Bytes) -> Result<BTreeSet<String>, Malformed> {
     let mut reader = Reader(metadata);
     let _version = reader.i16()?;
     (0..reader.i32()?).map(|_| string(&mut reader)).collect()
+}
+
+/// Whether a `ConsumerProtocolSubscription` lists owned partitions. Only cooperative members keep any while they join.
+pub(crate) fn owns_partitions(metadata: Bytes) -> Result<bool, Malformed> {
+    let mut reader = Reader(metadata);
+    if reader.i16()? < 1 {
+        return Ok(false);
+    }
+    (0..reader.i32()?).try_for_each(|_| string(&mut reader).map(drop))?;
+    let user_data = nullable_length(reader.i32()?.into())?.unwrap_or(0);
+    reader.skip(user_data)?;
+    for _ in 0..reader.i32()? {
+        string(&mut reader)?;
+        if reader.i32()? > 0 {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The partitions of a `ConsumerProtocolAssignment`, by topic.

@@ -24,6 +24,8 @@ pub struct KafkaListener {
     pub config: ServerConfig,
     /// The node's certificate, for its calls to the observers and to other nodes.
     pub tls: Option<NodeTls>,
+    /// Becomes true on SIGTERM. The node keeps serving until this is dropped, for at most `drain_timeout_ms`.
+    pub draining: tokio::sync::watch::Receiver<bool>,
 }
 
 /// What the node offers to clients and to peers.

@@ -99,7 +99,7 @@ async fn run(config: ServerConfig, client_io: Handle, serve_kafka: fn(KafkaListe
     if let Some(incoming) = kafka {
         let _runtime = client_io.enter();
         let (broker, config, tls) = (Arc::clone(&services.broker), config.clone(), tls.clone());
-        serve_kafka(KafkaListener { incoming, broker, config, tls });
+        serve_kafka(KafkaListener { incoming, broker, config, tls, draining: shell.lifecycle.hold_drain() });
     }
     services.start(clients, peers, &client_io);
     let post = mailbox.sender();

@@ -1,7 +1,7 @@
 //! How the event loop ends.
 //!
 //! ```text
-//!   Running ── SIGTERM ──► Draining ── leaders handed off, or timeout ──► Closing ── idle, or timeout ──► exit
+//!   Running ── SIGTERM ──► Draining ── all handed off, or timeout ──► Closing ── idle, or timeout ──► exit
 //! ```
 //! An [`ExitReason`] ends the loop at once, in any phase.
 
@@ -47,6 +47,8 @@ pub struct Lifecycle {
     phase: Phase,
     drain_timeout: Duration,
     close_timeout: Duration,
+    /// Each receiver delays the end of the drain.
+    draining: watch::Sender<bool>,
     closing: watch::Sender<bool>,
     exit_reason: Option<ExitReason>,
 }
@@ -58,9 +60,15 @@ impl Lifecycle {
             phase: Phase::Running,
             drain_timeout,
             close_timeout,
+            draining: watch::Sender::new(false),
             closing: watch::Sender::new(false),
             exit_reason: None,
         }
+    }
+
+    /// A flag that becomes true when the drain starts. The drain is not complete until the caller has dropped it.
+    pub fn hold_drain(&self) -> watch::Receiver<bool> {
+        self.draining.subscribe()
     }
 
     /// A flag that becomes true when clients should go elsewhere.
@@ -78,6 +86,7 @@ impl Lifecycle {
         let running = !self.is_stopping();
         if running {
             self.phase = Phase::Draining { since: now };
+            self.draining.send_replace(true);
         }
         running
     }
@@ -86,9 +95,9 @@ impl Lifecycle {
     pub fn close_if_drained(&mut self, now: BootTime, progress: impl FnOnce() -> DrainProgress) -> bool {
         let Phase::Draining { since } = self.phase else { return false };
         let DrainProgress { leaders, no_target, observer } = progress();
-        let why = if leaders == 0 {
+        let why = if leaders == 0 && self.draining.is_closed() {
             "all leaders were handed off"
-        } else if no_target {
+        } else if leaders > 0 && no_target {
             "no other node can take the remaining leaders"
         } else if !observer {
             "no observer is connected"
@@ -155,6 +164,21 @@ mod tests {
         assert!(draining().close_if_drained(START, || DrainProgress { leaders: 0, ..IN_PROGRESS }));
         assert!(draining().close_if_drained(START, || DrainProgress { no_target: true, ..IN_PROGRESS }));
         assert!(draining().close_if_drained(START, || DrainProgress { observer: false, ..IN_PROGRESS }));
+    }
+
+    #[test]
+    fn a_drain_waits_for_a_hold_until_its_timeout() {
+        let no_leaders = || DrainProgress { leaders: 0, ..IN_PROGRESS };
+        let mut lifecycle = Lifecycle::new(DRAIN, CLOSE);
+        let hold = lifecycle.hold_drain();
+        assert!(!*hold.borrow() && lifecycle.start_drain(START) && *hold.borrow());
+        assert!(!lifecycle.close_if_drained(START, no_leaders));
+        drop(hold);
+        assert!(lifecycle.close_if_drained(START, no_leaders));
+
+        let mut lifecycle = draining();
+        let _hold = lifecycle.hold_drain();
+        assert!(lifecycle.close_if_drained(START + DRAIN, no_leaders));
     }
 
     #[test]
