@@ -1,12 +1,48 @@
-//! Versions: the cluster's feature level, and files that a newer release wrote.
+//! Upgrades: a rolling restart, the cluster's feature level, and files that a newer release wrote.
 
 use std::path::{Path, PathBuf};
 
+use quorate_chaos::audit::read_back;
 use quorate_chaos::cluster::Cluster;
+use quorate_chaos::group::{Behaviour, EventKind};
 use quorate_chaos::measure::metrics::sample;
+use quorate_client::{Offset, PartitionNo};
 use quorate_proto::file_header::{FileHeader, FileKind};
 
-use crate::common::{cluster, kill_nodes, order_file, order_rows, quorate, scrape, split_rows, until};
+use crate::common::group::{GroupTest, TOPIC};
+use crate::common::{binary, cluster, kill_nodes, order_file, order_rows, quorate, runtime, scrape, split_rows, until};
+
+/// `kafka/clients/test_restart.py` restarts the processes and checks the Kafka clients. This checks the native ones.
+#[test]
+#[ignore = "long: restarts all six processes"]
+fn no_request_fails_in_a_rolling_restart() {
+    const PARTITIONS: u32 = 4;
+    let (cluster, runtime) = (Cluster::start_with(binary(), "1s").unwrap_or_else(|e| panic!("{e}")), runtime());
+    let mut test = runtime.block_on(GroupTest::start_at_rate(&cluster, PARTITIONS, &[Behaviour::default(); 2], 400.0));
+    let kafka = ["--capture=no", "test_restart.py::test_no_request_fails_in_a_rolling_restart"];
+    println!("{}", crate::kafka::run_clients(&cluster, &kafka));
+    runtime.block_on(async {
+        let stats = test.stop_load_with_stats().await;
+        let pauses = (0..PARTITIONS).map(|partition| stats.timeline.partition(partition).longest());
+        for gap in pauses {
+            println!("the SDK's longest pause in a partition: {:.1?}, after {:.1?}", gap.length(), gap.from);
+        }
+        println!("{}", quorate(&cluster, &["slo"]).text());
+        assert!(stats.failures.is_empty(), "{:?}", stats.failures);
+
+        let (group, findings) = test.group.finish(&stats.ledger, test.group.drain().await).await;
+        assert!(group.violations(true).is_empty(), "{group:?}\n{findings:#?}");
+        assert_eq!((group.fenced, group.redelivered), (0, 0));
+        assert!(!test.group.events().iter().any(|event| matches!(event.kind, EventKind::Lost(_))));
+
+        let mut ledger = stats.ledger;
+        let start = (0..PARTITIONS).map(|partition| (PartitionNo(partition), Offset(0))).collect();
+        let reached_end = read_back(&test.client, TOPIC, &start, &mut ledger).await.expect("readable");
+        let (audit, findings) = ledger.close(reached_end);
+        println!("{audit:?}");
+        assert!(audit.is_clean() && reached_end && audit.acknowledged > 0, "{audit:?}\n{findings:?}");
+    });
+}
 
 #[test]
 fn finalize_reports_feature_level_one_and_can_be_repeated() {

@@ -5,7 +5,7 @@ use std::time::Instant;
 use quorate_chaos::audit::Ledger;
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::group::{Behaviour, Event, GroupAudit, GroupLoad};
-use quorate_chaos::workload::{LoadSpec, OpenLoop};
+use quorate_chaos::workload::{LoadSpec, LoadStats, OpenLoop};
 use quorate_client::Client;
 
 pub const TOPIC: &str = "payments";
@@ -24,6 +24,11 @@ pub struct GroupTest {
 impl GroupTest {
     /// Starts one member for each behaviour, and then the load.
     pub async fn start(cluster: &Cluster, partitions: u32, members: &[Behaviour]) -> Self {
+        Self::start_at_rate(cluster, partitions, members, RATE).await
+    }
+
+    /// Like [`Self::start`], with `rate` records per second.
+    pub async fn start_at_rate(cluster: &Cluster, partitions: u32, members: &[Behaviour], rate: f64) -> Self {
         let client = cluster.client().await.expect("an observer answers");
         client.admin().create_topic(TOPIC, partitions).await.expect("a new topic");
         let view = ClusterView::new(&client);
@@ -36,7 +41,7 @@ impl GroupTest {
         }
         group.wait_until_stable().await.expect("a stable group");
         let spec = LoadSpec { keys: 4 * partitions, ..LoadSpec::one_producer(TOPIC, 1, 100) };
-        let load = OpenLoop::start(&client, spec, RATE, None).await.expect("a producer");
+        let load = OpenLoop::start(&client, spec, rate, None).await.expect("a producer");
         Self { client, view, group, load: Some(load) }
     }
 
@@ -53,7 +58,11 @@ impl GroupTest {
     }
 
     pub async fn stop_load(&mut self) -> Ledger {
-        self.load.take().expect("the load runs").stop().await.expect("the load ends").ledger
+        self.stop_load_with_stats().await.ledger
+    }
+
+    pub async fn stop_load_with_stats(&mut self) -> LoadStats {
+        self.load.take().expect("the load runs").stop().await.expect("the load ends")
     }
 
     /// Stops the load, lets the group catch up, and fails unless the group's audit is clean.
