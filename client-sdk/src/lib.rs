@@ -48,3 +48,8 @@ pub use quorate_proto::ids::{ClusterId, GroupEpoch, NodeId, Offset, PartitionNo,
 pub use quorate_proto::refusal::{Reason, Refusal};
 pub use quorate_proto::slot::Partitioner;
 pub use quorate_proto::time::LogTime;
+
+/// Compiles the examples in the README.
+#[cfg(all(doctest, feature = "net"))]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -1,7 +1,8 @@
 //! The files in `deploy/`: `monitoring` has the alerts and the dashboard, `package` the tarball and the Debian package,
-//! and `containers` the compose file and the Helm chart.
+//! and `containers` the compose file and the Helm chart. `crates` checks the packages for crates.io.
 
 mod containers;
+mod crates;
 mod monitoring;
 mod package;
 
