@@ -88,7 +88,7 @@ impl Console {
 
     async fn connect(&self, security: SecurityConfig) -> Result<Client, ConnectError> {
         let builder = Client::builder().observers(&self.config.observers).cluster(self.config.cluster);
-        let builder = builder.client_id(format!("console@{}", self.config.name));
+        let builder = builder.client_id(format!("console@{}", self.config.name)).admin_tool(true);
         builder.security(security).connect_timeout(CONNECT_TIMEOUT).build().await
     }
 }

@@ -16,6 +16,7 @@ use quorate_proto::address::check_address;
 use quorate_proto::ids::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 
+use crate::client_version::MinClientVersion;
 use crate::error::ObserverError;
 
 /// Low thresholds suffice: an observer's log is at most 64 MB in files of 16 MB, and a snapshot takes a few MB.
@@ -93,6 +94,8 @@ pub struct ObserverConfig {
     pub disk_ballast_bytes: u64,
     /// The maximum number of clients that watch routes. Further ones are refused with `BUSY`.
     pub max_route_watchers: usize,
+    /// Clients with an older version are refused with `UNSUPPORTED_VERSION`. If unset, all are admitted.
+    pub min_client_version: Option<String>,
     /// The maximum duration of a shutdown.
     pub shutdown_timeout_ms: u64,
     /// The grace period during which a deleted topic keeps its data and can be restored.
@@ -129,6 +132,7 @@ impl Default for ObserverConfig {
             disk_hard_inodes: thresholds.hard_inodes,
             disk_ballast_bytes: thresholds.ballast_bytes,
             max_route_watchers: 10_000,
+            min_client_version: None,
             shutdown_timeout_ms: 5_000,
             deleted_topic_retention_s: quorate_proto::limits::DELETED_TOPIC_RETENTION.as_secs(),
             drill_wall_clock_file: None,
@@ -177,6 +181,7 @@ impl ObserverConfig {
         if self.listen.port() != 0 && self.listen == self.peer_listen {
             errors.push(format!("listen and peer_listen are both {}", self.listen));
         }
+        errors.extend(MinClientVersion::parse(self.min_client_version.as_deref()).err());
         if self.snapshot_entries == 0 {
             errors.push("snapshot_entries must be at least 1".to_owned());
         }
@@ -200,6 +205,12 @@ impl ObserverConfig {
     #[must_use]
     pub fn initial_admin(&self) -> Option<Principal> {
         self.initial_admin.as_ref().filter(|_| self.tls.is_enabled())?.parse().ok()
+    }
+
+    /// The oldest client that is admitted. [`Self::validate`] rejects a malformed setting.
+    #[must_use]
+    pub fn min_client_version(&self) -> MinClientVersion {
+        MinClientVersion::parse(self.min_client_version.as_deref()).unwrap_or_default()
     }
 
     /// Creates the state for authenticating and authorizing clients, and loads the keys of `[jwt]`.
@@ -299,8 +310,9 @@ mod tests {
         wrong.node_id = 9;
         wrong.listen = SocketAddr::from(([0, 0, 0, 0], 7_101));
         wrong.observers.pop();
-        let text = wrong.validate().expect_err("three errors").to_string();
-        for part in ["node_id 9", "allow_plaintext", "2 observers"] {
+        wrong.min_client_version = Some("1.4".to_owned());
+        let text = wrong.validate().expect_err("four errors").to_string();
+        for part in ["node_id 9", "allow_plaintext", "2 observers", "min_client_version '1.4'"] {
             assert!(text.contains(part), "{text}");
         }
     }

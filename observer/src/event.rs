@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::config::ObserverConfig;
 use crate::files::SnapshotFile;
-use crate::routes::{ClientInfo, RouteFilter};
+use crate::routes::{ClientInfo, RouteFilter, RouteUpdates};
 
 /// An event for the observer's event loop.
 pub(crate) enum ShellEvent {
@@ -78,7 +78,7 @@ pub enum Request {
     /// Previews the reset of a consumer group.
     PlanGroupReset(Box<v1::ResetGroupRequest>, oneshot::Sender<Result<v1::ResetGroupResponse, Refusal>>),
     /// A client subscribes to the routes that pass this filter.
-    Watch(ClientInfo, RouteFilter, oneshot::Sender<Result<mpsc::Receiver<v1::Routes>, Refusal>>),
+    Watch(ClientInfo, RouteFilter, oneshot::Sender<Result<RouteUpdates, Refusal>>),
     /// Lists the clients that watch routes.
     ListClients(oneshot::Sender<Vec<v1::ClientsOfVersion>>),
     /// Runs a read-only query.

@@ -2,7 +2,7 @@
 //!
 //! - `node`: start, event loop and shutdown. `event`: the contents of its mailbox.
 //! - [`services`]: the gRPC services `Directory`, `Admin` and `Session`.
-//! - [`routes`]: the routing table that clients watch.
+//! - [`routes`]: the routing table that clients watch. [`client_version`]: which clients may do so.
 //! - [`files`]: snapshot files, the sled view and steady time.
 //!
 //! ```text
@@ -12,6 +12,7 @@
 //!   files      snapshot files, the sled view, steady time
 //! ```
 
+pub mod client_version;
 pub mod config;
 pub mod error;
 mod event;

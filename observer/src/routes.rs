@@ -12,10 +12,14 @@ use quorate_consensus::directory::{Directory, Route, Topic};
 use quorate_consensus::observer::ObserverCore;
 use quorate_proto::access::{AccessPolicy, Principal, Resource, Right};
 use quorate_proto::ids::{NodeId, TopicId};
+use quorate_proto::refusal::Refusal;
 use quorate_proto::slot::Partitioner;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 use tokio::sync::mpsc;
+
+use crate::client_version::MinClientVersion;
+use crate::config::ObserverConfig;
 
 /// The version of the routing protocol.
 pub const PROTOCOL_VERSION: u32 = 1;
@@ -26,6 +30,9 @@ const MAX_NAME_CHARS: usize = 64;
 /// The maximum number of client IDs listed per client version.
 const MAX_IDS_PER_VERSION: usize = 8;
 
+/// The messages for one watcher. A refusal is the last one.
+pub type RouteUpdates = mpsc::Receiver<Result<v1::Routes, Refusal>>;
+
 /// The routing table at one instant.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RouteTable {
@@ -35,6 +42,7 @@ pub struct RouteTable {
     topics: BTreeMap<TopicId, v1::TopicRoute>,
     leader: (u64, String),
     policy: Arc<AccessPolicy>,
+    min_client_version: MinClientVersion,
 }
 
 /// The part of the table that one watcher gets.
@@ -74,9 +82,10 @@ struct Changes<'a> {
 }
 
 impl RouteTable {
-    /// Builds the table from the current state of `core`. `leader_address` is the observer leader's address.
+    /// Builds the table from the current state of `core`.
     #[must_use]
-    pub fn capture(core: &ObserverCore, leader_address: Option<&str>, now: BootTime) -> Self {
+    pub fn capture(core: &ObserverCore, config: &ObserverConfig, now: BootTime) -> Self {
+        let leader_address = core.leader().and_then(|leader| config.address_of(leader));
         let directory = core.directory();
         let node = |(id, node): (&NodeId, &quorate_consensus::directory::Node)| {
             let state = if !node.is_live() {
@@ -104,6 +113,7 @@ impl RouteTable {
             topics: directory.topics().map(|t| (t.id, topic_route(directory, t))).collect(),
             leader: (core.leader().map_or(0, NodeId::get), leader_address.unwrap_or_default().to_owned()),
             policy: Arc::clone(directory.access_policy()),
+            min_client_version: config.min_client_version(),
         }
     }
 
@@ -116,6 +126,14 @@ impl RouteTable {
     /// The route of each partition, with its topic's name.
     pub fn leaders(&self) -> impl Iterator<Item = (&str, &v1::PartitionRoute)> {
         self.topics.values().flat_map(|t| t.partitions.iter().map(|p| (t.name.as_str(), p)))
+    }
+
+    /// Whether a client's version allows it to watch this table.
+    fn admits(&self, client: &ClientInfo) -> Result<(), Refusal> {
+        if client.is_data_node || client.is_admin_tool {
+            return Ok(());
+        }
+        self.min_client_version.check(&client.version)
     }
 
     /// A message with the whole table.
@@ -206,6 +224,8 @@ pub struct ClientInfo {
     pub id: String,
     /// The watcher is the Kafka listener of a data node, which is not listed as a client.
     pub is_data_node: bool,
+    /// The client is an administration tool, to which `min_client_version` does not apply.
+    pub is_admin_tool: bool,
 }
 
 impl ClientInfo {
@@ -214,7 +234,7 @@ impl ClientInfo {
     pub fn from_request(request: &v1::WatchRoutesRequest) -> Self {
         let sanitize = |name: &str| name.chars().filter(|c| !c.is_control()).take(MAX_NAME_CHARS).collect();
         let (version, id) = (sanitize(&request.client_version), sanitize(&request.client_id));
-        Self { version, protocol: request.protocol_version, id, is_data_node: false }
+        Self { version, protocol: request.protocol_version, id, ..Self::default() }
     }
 }
 
@@ -222,7 +242,7 @@ impl ClientInfo {
 struct Watcher {
     client: ClientInfo,
     filter: RouteFilter,
-    queue: mpsc::Sender<v1::Routes>,
+    queue: mpsc::Sender<Result<v1::Routes, Refusal>>,
 }
 
 impl Watcher {
@@ -245,13 +265,22 @@ impl Watchers {
     }
 
     /// Adds a watcher and queues the whole table for it.
-    pub fn add(&mut self, client: ClientInfo, filter: RouteFilter, table: &RouteTable) -> mpsc::Receiver<v1::Routes> {
+    ///
+    /// # Errors
+    /// `UNSUPPORTED_VERSION` if the client is too old.
+    pub fn add(
+        &mut self,
+        client: ClientInfo,
+        filter: RouteFilter,
+        table: &RouteTable,
+    ) -> Result<RouteUpdates, Refusal> {
+        table.admits(&client)?;
         let (queue, routes) = mpsc::channel(WATCHER_QUEUE_CAPACITY);
         let watcher = Watcher { client, filter, queue };
         // This cannot fail, because the queue is empty.
-        let _ = watcher.queue.try_send(table.full(&watcher.filter));
+        let _ = watcher.queue.try_send(Ok(table.full(&watcher.filter)));
         self.all.push(watcher);
-        routes
+        Ok(routes)
     }
 
     /// The connected watchers, grouped by client version.
@@ -275,16 +304,21 @@ impl Watchers {
         versions.into_iter().map(summarize).collect()
     }
 
-    /// Sends the difference between two tables to all watchers, and disconnects those whose queue is full. Returns
-    /// whether any route changed.
+    /// Sends the difference between two tables to all watchers, and disconnects those whose queue is full or whose
+    /// version is now too old. Returns whether any route changed.
     pub fn broadcast(&mut self, older: &RouteTable, newer: &RouteTable) -> bool {
         let changes = newer.changes_since(older);
-        self.all.retain(|Watcher { filter, queue, .. }| {
+        self.all.retain(|Watcher { client, filter, queue }| {
+            if let Err(refusal) = newer.admits(client) {
+                // If the queue is full, the client gets the refusal when it subscribes again.
+                let _ = queue.try_send(Err(refusal));
+                return false;
+            }
             let message = match filter.needs_full(older, newer) {
                 true => Some(newer.full(filter)),
                 false => changes.as_ref().map(|changes| newer.message(changes, filter)),
             };
-            message.is_none_or(|message| queue.try_send(message).is_ok())
+            message.is_none_or(|message| queue.try_send(Ok(message)).is_ok())
         });
         changes.is_some()
     }
@@ -357,9 +391,9 @@ mod tests {
         let (mut watchers, mut table) = (Watchers::default(), route_table(1, 1));
         table.nodes.insert(NodeId(1), v1::Node::default());
         let filter = RouteFilter { topics: BTreeSet::new(), principal: Some("alice".parse().unwrap()) };
-        let mut routes = watchers.add(ClientInfo::default(), filter, &table);
+        let mut routes = watchers.add(ClientInfo::default(), filter, &table).expect("admitted");
         let mut received = || {
-            let routes = routes.try_recv().ok()?;
+            let routes = routes.try_recv().ok()?.expect("admitted");
             assert!(routes.removed_topics.is_empty());
             Some((routes.full, routes.nodes.len(), routes.topics.into_iter().map(|t| t.name).collect::<Vec<_>>()))
         };
@@ -392,15 +426,34 @@ mod tests {
         let mut watchers = Watchers::default();
         let first = route_table(1, 1);
         let filter = RouteFilter { topics: ["default/a".to_owned()].into(), principal: None };
-        let mut reader = watchers.add(ClientInfo::default(), filter, &first);
+        let mut reader = watchers.add(ClientInfo::default(), filter, &first).expect("admitted");
         let _idle = watchers.add(ClientInfo::default(), RouteFilter::default(), &first);
-        let got = reader.recv().await.expect("the whole table");
+        let got = reader.recv().await.expect("the whole table").expect("admitted");
         assert!(got.full && got.topics.len() == 1, "only the topics of interest");
         for version in 2..(WATCHER_QUEUE_CAPACITY as u64 + 2) {
             watchers.broadcast(&route_table(version - 1, version - 1), &route_table(version, version));
-            assert_eq!(reader.recv().await.expect("delta").directory_version, version);
+            assert_eq!(reader.recv().await.expect("delta").expect("admitted").directory_version, version);
         }
         assert_eq!(watchers.len(), 1, "the watcher that reads stays connected");
+    }
+
+    #[test]
+    fn a_raised_minimum_version_ends_the_streams_of_older_applications() {
+        let (mut watchers, before) = (Watchers::default(), route_table(1, 1));
+        let min_client_version = MinClientVersion::parse(Some("1.0.0")).expect("valid");
+        let after = RouteTable { min_client_version, ..before.clone() };
+        let old = ClientInfo { version: "0.9.0".to_owned(), ..ClientInfo::default() };
+        let clients = [
+            old.clone(),
+            ClientInfo { version: "1.0.0".to_owned(), ..old.clone() },
+            ClientInfo { is_admin_tool: true, ..old.clone() },
+            ClientInfo { is_data_node: true, ..ClientInfo::default() },
+        ];
+        let streams = clients.map(|client| watchers.add(client, RouteFilter::default(), &before).expect("admitted"));
+        watchers.broadcast(&before, &after);
+        let is_refused = |mut stream: RouteUpdates| std::iter::from_fn(|| stream.try_recv().ok()).any(|m| m.is_err());
+        assert_eq!((watchers.len(), streams.map(is_refused)), (3, [true, false, false, false]));
+        assert!(watchers.add(old, RouteFilter::default(), &after).is_err());
     }
 
     #[test]

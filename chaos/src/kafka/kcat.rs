@@ -144,7 +144,11 @@ fn security_settings(access: &ClusterAccess) -> Result<Vec<(&'static str, String
 async fn bootstrap_servers(access: &ClusterAccess) -> Result<String, Error> {
     for observer in &access.profile.observers {
         let mut directory = DirectoryClient::new(access.security.channel(observer)?);
-        let request = WatchRoutesRequest { protocol_version: PROTOCOL_VERSION, ..WatchRoutesRequest::default() };
+        let request = WatchRoutesRequest {
+            protocol_version: PROTOCOL_VERSION,
+            client_version: env!("CARGO_PKG_VERSION").to_owned(),
+            ..WatchRoutesRequest::default()
+        };
         let first = async { directory.watch_routes(request).await?.into_inner().message().await };
         let Ok(Ok(Some(routes))) = tokio::time::timeout(ROUTES_TIMEOUT, first).await else { continue };
         let addresses: Vec<String> =

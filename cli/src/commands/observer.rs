@@ -23,6 +23,7 @@ const OPTIONAL: &[&str] = &[
     "tls.ca_file",
     "jwt.jwks_file",
     "initial_admin",
+    "min_client_version",
     "metrics_listen",
     "console_listen",
     "console_drill_reports",

@@ -26,7 +26,7 @@ pub struct ClusterState {
 pub async fn wait(setup: &Setup, output: &Output) -> Result<ClusterState, CliError> {
     let progress = Progress::new(output);
     progress.update("starting three observers");
-    let builder = Client::builder().observers(setup.ports.observers()).client_id("quorate-dev");
+    let builder = Client::builder().observers(setup.ports.observers()).client_id("quorate-dev").admin_tool(true);
     let builder = builder.security(setup.files.admin_security().map_err(|error| CliError::error(error.to_string()))?);
     let client = builder.connect_timeout(START_TIMEOUT).build().await?;
     let admin = client.admin();

@@ -34,16 +34,30 @@ pub fn access(global: &GlobalArgs) -> Result<ClusterAccess, CliError> {
     Ok(ClusterAccess { profile, secret: login.secret(), security: login.security.clone() })
 }
 
-/// The settings of every client that a command creates.
+/// The settings of every client that a command creates. `min_client_version` does not apply, so that an operator can
+/// always correct it.
 pub fn builder(global: &GlobalArgs) -> Result<ClientBuilder, CliError> {
-    Ok(Client::builder().security(security(global)?).observers(observers(global)).client_id("quorate-cli"))
+    Ok(Client::builder()
+        .security(security(global)?)
+        .observers(observers(global))
+        .client_id("quorate-cli")
+        .admin_tool(true))
 }
 
 /// Connects, within `--timeout` if that is shorter than 10 s.
 pub async fn client(global: &GlobalArgs) -> Result<Client, CliError> {
+    connect(builder(global)?, global).await
+}
+
+/// Like [`client`], for a command that produces or consumes as an application does. `min_client_version` applies.
+pub async fn application_client(global: &GlobalArgs) -> Result<Client, CliError> {
+    connect(builder(global)?.admin_tool(false), global).await
+}
+
+async fn connect(builder: ClientBuilder, global: &GlobalArgs) -> Result<Client, CliError> {
     const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
     let limit = global.timeout.unwrap_or(CONNECT_TIMEOUT).min(CONNECT_TIMEOUT);
-    let mut connecting = std::pin::pin!(builder(global)?.connect_timeout(limit).build());
+    let mut connecting = std::pin::pin!(builder.connect_timeout(limit).build());
     if let Ok(connected) = tokio::time::timeout(WARN_AFTER, &mut connecting).await {
         return Ok(connected?);
     }

@@ -146,6 +146,9 @@ impl From<Refusal> for CliError {
 impl From<ConnectError> for CliError {
     fn from(error: ConnectError) -> Self {
         let (help, retryable) = match error.kind {
+            ConnectErrorKind::Refused(refusal) if refusal.reason == Reason::UnsupportedVersion => {
+                return refusal.into()
+            }
             ConnectErrorKind::Refused(refusal) => {
                 let help = "choose credentials with --profile, --cert-file, --user or --token-file";
                 return Self::from(refusal).with_hint(help);

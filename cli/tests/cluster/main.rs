@@ -7,6 +7,7 @@ mod common;
 mod bad_input;
 mod catch_up;
 mod chaos;
+mod client_version;
 mod commands;
 mod console;
 mod deploy;

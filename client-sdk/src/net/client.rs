@@ -48,7 +48,8 @@ pub enum ConnectErrorKind {
     Unreachable,
     /// A certificate was refused, or only one side uses TLS.
     Tls,
-    /// The observers refused the credentials, with `UNAUTHENTICATED` or `FORBIDDEN`.
+    /// The observers refused the credentials, with `UNAUTHENTICATED` or `FORBIDDEN`, or the client's version, with
+    /// `UNSUPPORTED_VERSION`.
     Refused(Refusal),
 }
 
@@ -78,6 +79,7 @@ pub struct ClientBuilder {
     cluster: Option<ClusterId>,
     connect_timeout: Duration,
     security: SecurityConfig,
+    is_admin_tool: bool,
 }
 
 impl ClientBuilder {
@@ -114,6 +116,15 @@ impl ClientBuilder {
         self
     }
 
+    /// Exempts the client from the cluster's `min_client_version`. This is for Quorate's own administration tools, which
+    /// must be able to correct that setting.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn admin_tool(mut self, is_admin_tool: bool) -> Self {
+        self.is_admin_tool = is_admin_tool;
+        self
+    }
+
     /// Sets the timeout of [`Self::build`]. Default 10 s.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
@@ -128,7 +139,7 @@ impl ClientBuilder {
     ///
     /// # Errors
     /// [`ConnectError`], listing each observer and its failure, when the connect timeout expires. Fails immediately if
-    /// an address is invalid, or if the observers refuse the credentials or the TLS settings.
+    /// an address is invalid, or if the observers refuse the credentials, the TLS settings or the client's version.
     pub async fn build(self) -> Result<Client, ConnectError> {
         let check = |address: &String| Some((address.clone(), check_address(address).err()?));
         let invalid: Vec<_> = self.observers.iter().filter_map(check).collect();
@@ -137,7 +148,7 @@ impl ClientBuilder {
         }
         let preset = RouteTable { cluster: self.cluster.unwrap_or_default(), ..RouteTable::default() };
         let (state, mut routes) = watch::channel(RouteState::new(preset));
-        let watchers = Arc::new(Watchers { state, failures: Default::default() });
+        let watchers = Arc::new(Watchers { state, failures: Default::default(), is_admin_tool: self.is_admin_tool });
         let channels = Arc::new(Channels::new(self.security));
         let request = v1::WatchRoutesRequest {
             topics: Vec::new(),
@@ -234,6 +245,7 @@ impl Client {
             cluster: None,
             connect_timeout: Duration::from_secs(10),
             security: SecurityConfig::default(),
+            is_admin_tool: false,
         }
     }
 

@@ -81,7 +81,7 @@ pub(super) fn boot(
     let report_space = move |disks| monitor_sender.push(ShellEvent::Core(ObserverEvent::DiskSpaceMeasured(disks)));
     let disk_monitor = DiskSpaceSampler::start(config.disks()?, report_space)
         .map_err(|e| ObserverError::io("cannot start a thread", e))?;
-    let routes = RoutePublisher::new(&core, clock.now());
+    let routes = RoutePublisher::new(&core, &config, clock.now());
     let shell = Shell {
         security,
         policy_version: quorate_proto::ids::DirectoryVersion::ZERO,

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use quorate_consensus::observer::ObserverCore;
 use quorate_proto::ids::NodeId;
+use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use super::event_log::EventLog;
 use super::metrics::Metrics;
 use crate::config::ObserverConfig;
-use crate::routes::{ClientInfo, RouteFilter, RouteTable, Watchers};
+use crate::routes::{ClientInfo, RouteFilter, RouteTable, RouteUpdates, Watchers};
 
 /// The routes that were published last, and their watchers.
 pub(super) struct RoutePublisher {
@@ -24,8 +25,8 @@ pub(super) struct RoutePublisher {
 }
 
 impl RoutePublisher {
-    pub(super) fn new(core: &ObserverCore, now: BootTime) -> Self {
-        let (published, event_log) = (RouteTable::capture(core, None, now), EventLog::new(core.directory()));
+    pub(super) fn new(core: &ObserverCore, config: &ObserverConfig, now: BootTime) -> Self {
+        let (published, event_log) = (RouteTable::capture(core, config, now), EventLog::new(core.directory()));
         Self {
             watchers: Watchers::default(),
             published,
@@ -54,7 +55,7 @@ impl RoutePublisher {
         if !std::mem::take(&mut self.stale) {
             return false;
         }
-        let current = RouteTable::capture(core, core.leader().and_then(|leader| config.address_of(leader)), now);
+        let current = RouteTable::capture(core, config, now);
         if self.watchers.broadcast(&self.published, &current) {
             self.event_log.log_leader_changes(&self.published, &current);
         }
@@ -66,7 +67,7 @@ impl RoutePublisher {
     }
 
     /// Adds a watcher, which starts with the routes that were published last.
-    pub(super) fn watch(&mut self, client: ClientInfo, filter: RouteFilter) -> mpsc::Receiver<v1::Routes> {
+    pub(super) fn watch(&mut self, client: ClientInfo, filter: RouteFilter) -> Result<RouteUpdates, Refusal> {
         self.watchers.add(client, filter, &self.published)
     }
 

@@ -19,7 +19,6 @@ use quorate_proto::ids::{DirectoryVersion, Incarnation, NodeId, Ticket};
 use quorate_proto::internal;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
-use quorate_proto::v1;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::file_writer::FileWriter;
@@ -30,7 +29,7 @@ use super::{event_log, log_integrity};
 use crate::config::ObserverConfig;
 use crate::event::{OpenedSession, Request, ShellEvent};
 use crate::files::SnapshotFile;
-use crate::routes::{ClientInfo, RouteFilter};
+use crate::routes::{ClientInfo, RouteFilter, RouteUpdates};
 
 /// The maximum number of queued messages per data node. The session is closed when its queue overflows.
 const SESSION_QUEUE_CAPACITY: usize = 1_024;
@@ -155,7 +154,7 @@ impl Shell {
         &mut self,
         client: ClientInfo,
         filter: RouteFilter,
-        reply: oneshot::Sender<Result<mpsc::Receiver<v1::Routes>, Refusal>>,
+        reply: oneshot::Sender<Result<RouteUpdates, Refusal>>,
     ) {
         if reply.is_closed() {
             // Skip abandoned requests. After an outage, thousands of clients subscribe and retry at once, and each full
@@ -170,7 +169,7 @@ impl Shell {
         } else {
             // Push this iteration's changes to the existing watchers first, so that all watchers have the same table.
             self.push_routes();
-            Ok(self.routes.watch(client, filter))
+            self.routes.watch(client, filter)
         };
         let _ = reply.send(answer);
     }

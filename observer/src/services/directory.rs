@@ -20,6 +20,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request as Call, Response, Status};
 
 use super::{audit, describe, explain, split, tasks, CoreHandle, Request, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES};
+use crate::client_version::ADMIN_TOOL_HEADER;
 use crate::routes::{ClientInfo, RouteFilter, PROTOCOL_VERSION};
 
 /// The number of failovers listed if the request has no limit.
@@ -46,7 +47,12 @@ impl DirectoryService {
         )
     }
 
-    async fn watch(&self, access: &Access, request: v1::WatchRoutesRequest) -> Result<Routes, Refusal> {
+    async fn watch(
+        &self,
+        access: &Access,
+        request: v1::WatchRoutesRequest,
+        is_admin_tool: bool,
+    ) -> Result<Routes, Refusal> {
         let refuse = |reason, what: String, action: &str| Err(Refusal::new(reason, what, self.core.subject(), action));
         let cluster = self.core.config.cluster();
         if !request.cluster_id.is_empty() && ClusterId::from_hex(&request.cluster_id) != Some(cluster) {
@@ -65,12 +71,12 @@ impl DirectoryService {
         let (reply, watching) = oneshot::channel();
         let principal = access.watch_policy().map(|_| access.principal().clone());
         self.core.try_send(Request::Watch(
-            ClientInfo { is_data_node: access.is_data_node(), ..ClientInfo::from_request(&request) },
+            ClientInfo { is_data_node: access.is_data_node(), is_admin_tool, ..ClientInfo::from_request(&request) },
             RouteFilter { topics, principal },
             reply,
         ))?;
         let routes = self.core.await_reply(watching).await??;
-        Ok(Box::pin(ReceiverStream::new(routes).map(Ok)))
+        Ok(Box::pin(ReceiverStream::new(routes).map(|update| update.map_err(status))))
     }
 
     async fn nodes(&self) -> Result<v1::ListNodesResponse, Refusal> {
@@ -275,8 +281,9 @@ impl Directory for DirectoryService {
     type WatchRoutesStream = Routes;
 
     async fn watch_routes(&self, call: Call<v1::WatchRoutesRequest>) -> Result<Response<Routes>, Status> {
+        let is_admin_tool = call.metadata().contains_key(ADMIN_TOOL_HEADER);
         let (access, request) = split(call)?;
-        self.watch(&access, request).await.map(Response::new).map_err(status)
+        self.watch(&access, request, is_admin_tool).await.map(Response::new).map_err(status)
     }
 
     async fn describe_topic(

@@ -24,7 +24,7 @@ use super::outages::OutageReporter;
 use super::position::Position;
 use super::print::Printer;
 use super::{check_count_and_until, exit_after_signal, StopReason, CHECK_EVERY, EXIT_TIMEOUT};
-use crate::support::connect::{client, within_timeout};
+use crate::support::connect::{application_client, within_timeout};
 use crate::support::error::{print_stderr, CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{plural, Output};
@@ -41,7 +41,7 @@ pub async fn run(args: &ConsumeArgs, group: &str, global: &GlobalArgs, output: &
     let printer = Printer::new(args, output)?;
     let start = start_position(args)?;
     group.parse::<GroupName>().map_err(Refusal::from)?;
-    let client = client(global).await?;
+    let client = application_client(global).await?;
     if let StartAt::Offset(offset) = start {
         within_timeout(global, "checking --from", check_start(&client, &args.topic, group, offset)).await?;
     }

@@ -16,7 +16,7 @@ use quorate_client::Consumer;
 use rustix::event::{poll, PollFd, PollFlags, Timespec};
 use tokio::time::Instant;
 
-use crate::support::connect::client;
+use crate::support::connect::application_client;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{plural, Output};
@@ -40,7 +40,7 @@ pub async fn run(args: ConsumeArgs, global: &GlobalArgs, output: &Output) -> Res
         return group::run(&args, name, global, output).await;
     }
     let printer = Printer::new(&args, output)?;
-    let client = client(global).await?;
+    let client = application_client(global).await?;
     let offsets = OffsetLookup::new(&client, &args.topic, global);
     let (consumer, range) = range::open(&args, &offsets).await?;
     let interrupt = exit_after_signal(EXIT_TIMEOUT, TRUNCATED)?;

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::{OnGap, Producer, ResumePoint};
 
-use crate::support::connect::client;
+use crate::support::connect::application_client;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
@@ -68,7 +68,7 @@ pub async fn run(args: ProduceArgs, global: &GlobalArgs, output: &Output) -> Res
 /// Builds the producer. For a named one, also finds out what its earlier runs committed.
 async fn connect(args: &ProduceArgs, global: &GlobalArgs) -> Result<(Producer, Option<ResumePoint>), CliError> {
     let on_gap = if args.keep_going { OnGap::HaltKey } else { OnGap::HaltProducer };
-    let mut builder = client(global).await?.producer(args.topic.as_str()).on_gap(on_gap);
+    let mut builder = application_client(global).await?.producer(args.topic.as_str()).on_gap(on_gap);
     if let Some(left) = global.time_left() {
         builder = builder.delivery_timeout(left.clamp(RECORD_LIMITS.0, RECORD_LIMITS.1));
     }

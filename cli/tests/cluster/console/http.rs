@@ -112,6 +112,11 @@ fn run(cluster: &Cluster, line: &str, input: &str) {
     pipe(&mut commands::command_on(cluster, line), input.as_bytes()).ok();
 }
 
+/// Waits until the console of a plaintext cluster lists a topic.
+pub fn wait_for_topic(cluster: &Cluster, topic: &str) {
+    until("the console to list the topic", || Browser::new(cluster, 1).get("/topics").0.contains(topic).then_some(()));
+}
+
 #[test]
 fn every_page_is_served_and_payloads_are_escaped() {
     let cluster = commands::shared();

@@ -1,4 +1,4 @@
 //! The web console: over HTTP in `http`, and in a real browser in `browser`.
 
 mod browser;
-mod http;
+pub mod http;

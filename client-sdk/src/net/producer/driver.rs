@@ -148,7 +148,7 @@ pub(crate) struct Driver {
     abandoned: u32,
     /// The topic has left the routes, and the observers are being asked why.
     missing: Option<BoxFuture<'static, Missing>>,
-    /// The topic is gone or access is denied, so all further records fail.
+    /// The topic is gone, access is denied or the client is too old, so all further records fail.
     has_failed: bool,
     telemetry: Telemetry,
 }
@@ -305,6 +305,9 @@ impl Driver {
     fn on_routes(&mut self, effects: &mut Vec<Effect<Token>>) {
         let state = self.routes.borrow_and_update().clone();
         self.core.on_routes_live(state.connected_observers > 0);
+        if let Some(refusal) = state.version_refusal() {
+            self.fail(refusal.clone(), effects);
+        }
         match state.table.topics.get(&self.topic.id) {
             Some(topic) if *topic != self.topic => {
                 tracing::debug!(partitions = ?topic.partitions, "new routes");

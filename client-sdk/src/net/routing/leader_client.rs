@@ -126,10 +126,12 @@ impl LeaderClient {
     /// Waits until a leader can be contacted. Cancellation: safe.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC` if the topic was deleted; `FORBIDDEN` or `UNAUTHENTICATED` if the observers refuse its routes.
+    /// `UNKNOWN_TOPIC` if the topic was deleted; `FORBIDDEN`, `UNAUTHENTICATED` or `UNSUPPORTED_VERSION` if the
+    /// observers refuse its routes.
     pub(crate) async fn leader(&mut self) -> Result<Leader, Refusal> {
         loop {
             self.refresh();
+            self.routes.borrow().version_refusal().cloned().map_or(Ok(()), Err)?;
             // In a secure cluster, a caller that has lost its last right gets routes without any topic or node.
             let may_be_hidden = self.channels.security.is_tls() && self.routes.borrow().table.topics.is_empty();
             if self.is_missing() || may_be_hidden {
@@ -176,13 +178,14 @@ impl LeaderClient {
         }
     }
 
-    /// Completes when the route changes after [`Self::leader`] has returned. Cancellation: safe.
+    /// Completes when the route changes after [`Self::leader`] has returned, or when the observers refuse the client's
+    /// version. Cancellation: safe.
     pub(crate) async fn route_changed(&mut self) {
         loop {
             if self.routes.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
-            if self.refresh() {
+            if self.refresh() || self.routes.borrow().version_refusal().is_some() {
                 return;
             }
         }
@@ -270,8 +273,10 @@ impl LeaderClient {
             }
         };
         match tokio::time::timeout(timeout, ask).await {
-            // Access is checked before duplicates are detected, so this says nothing about an earlier attempt.
-            Ok(Err(CallError::Refused(refusal))) if unanswered && denies_access(&refusal) => {
+            // These are checked before duplicates are detected, so they say nothing about an earlier attempt.
+            Ok(Err(CallError::Refused(refusal)))
+                if unanswered && (denies_access(&refusal) || refusal.reason == Reason::UnsupportedVersion) =>
+            {
                 Err(CallError::Refused(refusal.with_unknown_outcome()))
             }
             Ok(response) => response,

@@ -19,6 +19,8 @@ use crate::net::ConnectErrorKind;
 
 /// A `WatchRoutes` call fails if its first snapshot does not arrive within this time.
 const FIRST_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The request header that asks for an exemption from `min_client_version`.
+const ADMIN_TOOL_HEADER: &str = "quorate-admin-tool";
 
 /// The client's current routing state.
 #[derive(Clone, Debug, Default)]
@@ -30,7 +32,7 @@ pub(crate) struct RouteState {
     pub(crate) has_snapshot: bool,
     /// The addresses of each observer name that has several.
     pub(crate) resolved: BTreeMap<String, BTreeSet<String>>,
-    /// An observer has refused the credentials, and none has accepted them since.
+    /// An observer has refused the credentials or the client's version, and none has accepted the client since.
     refusal: Option<Refusal>,
 }
 
@@ -39,9 +41,15 @@ impl RouteState {
         Self { table: Arc::new(table), ..Self::default() }
     }
 
-    /// The refusal of the credentials, if that is why no routes arrive.
+    /// The refusal of the credentials or of the client's version, if that is why no routes arrive.
     pub(crate) fn refusal(&self) -> Option<&Refusal> {
         self.refusal.as_ref().filter(|_| self.connected_observers == 0)
+    }
+
+    /// The refusal of the client's version, if that is why no routes arrive. Data nodes do not check the version, so
+    /// producers and consumers stop by themselves. They would otherwise run until a failover, and then time out.
+    pub(crate) fn version_refusal(&self) -> Option<&Refusal> {
+        self.refusal().filter(|refusal| refusal.reason == Reason::UnsupportedVersion)
     }
 
     /// The observer addresses to try: a name with several addresses is replaced by them.
@@ -60,12 +68,15 @@ pub(crate) struct Watchers {
     pub(crate) state: watch::Sender<RouteState>,
     /// Last failure of each observer.
     pub(crate) failures: watch::Sender<BTreeMap<String, Failure>>,
+    pub(crate) is_admin_tool: bool,
 }
 
 impl Watchers {
     fn record_failure(&self, address: &str, failure: Failure) {
         match &failure.kind {
-            ConnectErrorKind::Refused(refusal) if denies_access(refusal) => {
+            ConnectErrorKind::Refused(refusal)
+                if denies_access(refusal) || refusal.reason == Reason::UnsupportedVersion =>
+            {
                 self.state.send_modify(|state| state.refusal = Some(refusal.clone()));
             }
             _ => {}
@@ -93,6 +104,10 @@ impl Failure {
         let kind = match status::cause::<HandshakeError>(status) {
             Some(error) if error.is_permanent() => ConnectErrorKind::Tls,
             _ if matches!(refusal.reason, Reason::Unauthenticated | Reason::Forbidden) => {
+                ConnectErrorKind::Refused(refusal)
+            }
+            // Without details, the status comes from an address that is not an observer.
+            _ if refusal.reason == Reason::UnsupportedVersion && !status.details().is_empty() => {
                 ConnectErrorKind::Refused(refusal)
             }
             _ => ConnectErrorKind::Unreachable,
@@ -152,6 +167,10 @@ async fn stream(
         Err(why) => return why.into(),
     };
     let mut client = DirectoryClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
+    let mut request = tonic::Request::new(request);
+    if connected.watchers.is_admin_tool {
+        request.metadata_mut().insert(ADMIN_TOOL_HEADER, 1.into());
+    }
     let open = async {
         let mut routes = client.watch_routes(request).await?.into_inner();
         let first = routes.message().await?;

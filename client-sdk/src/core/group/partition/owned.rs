@@ -453,7 +453,9 @@ impl Partition {
             Err(cause) if matches!(cause.reason, Reason::UnknownTopic | Reason::StaleIncarnation) => {
                 self.end = Some(End::Fatal(cause));
             }
-            Err(cause) if denies_access(&cause) => self.end = Some(End::Fatal(cause)),
+            Err(cause) if denies_access(&cause) || cause.reason == Reason::UnsupportedVersion => {
+                self.end = Some(End::Fatal(cause))
+            }
             Err(cause) if self.reader.is_waiting_for(id) => self.reader.on_response(cx, id, Err(cause)),
             Err(cause) if self.seeks.is_waiting_for(id) => self.on_seek_refused(cx, cause),
             Err(cause) if self.commits.is_waiting_for(id) => self.on_commit_refused(cx, id, cause),
