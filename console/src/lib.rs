@@ -114,7 +114,7 @@ pub fn start(config: ConsoleConfig) -> Result<(), ConsoleError> {
     std::thread::Builder::new().name("console".to_owned()).spawn(move || match run() {
         Ok((runtime, incoming, console)) => {
             drop(report.send(Ok(())));
-            runtime.block_on(http::serve(incoming, Arc::new(console)));
+            runtime.block_on(http::serve(incoming, pages::routes().merge(auth::routes()), Arc::new(console)));
         }
         Err(error) => drop(report.send(Err(error))),
     })?;

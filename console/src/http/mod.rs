@@ -24,7 +24,7 @@ use tower::ServiceExt;
 pub use params::{invalid, query, Params};
 pub use visit::{action, page, preview, Visit};
 
-use crate::{auth, pages, Console};
+use crate::Console;
 
 /// Close a connection that sends no complete request for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,9 +38,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// A route of the console.
 pub type Route = MethodRouter<Arc<Console>>;
 
-/// Serves browsers for as long as the runtime lives.
-pub async fn serve(mut incoming: Incoming, console: Arc<Console>) {
-    let router = router(&console);
+/// Serves `routes` and the assets for as long as the runtime lives.
+pub async fn serve(mut incoming: Incoming, routes: Router<Arc<Console>>, console: Arc<Console>) {
+    let router = router(routes, &console);
     let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
     loop {
         let connection = tokio::select! {
@@ -67,10 +67,9 @@ pub async fn serve(mut incoming: Incoming, console: Arc<Console>) {
     }
 }
 
-fn router(console: &Arc<Console>) -> Router {
+fn router(routes: Router<Arc<Console>>, console: &Arc<Console>) -> Router {
     let asset = |kind: &'static str, text: &'static str| get(move || async move { ([(CONTENT_TYPE, kind)], text) });
-    pages::routes()
-        .merge(auth::routes())
+    routes
         .route("/console.css", asset("text/css; charset=utf-8", include_str!("../../assets/console.css")))
         .route("/console.js", asset("text/javascript; charset=utf-8", include_str!("../../assets/console.js")))
         .route("/icon.svg", asset("image/svg+xml", include_str!("../../assets/icon.svg")))
