@@ -61,13 +61,31 @@ impl Session {
 
 struct Entry {
     session: Arc<Session>,
+    expiry: Expiry,
+}
+
+/// Decides when a session ends.
+struct Expiry {
     created: Instant,
     last_used: Instant,
 }
 
-impl Entry {
-    fn is_valid(&self) -> bool {
-        self.created.elapsed() < LIFETIME && self.last_used.elapsed() < IDLE_TIMEOUT
+impl Expiry {
+    fn new(now: Instant) -> Self {
+        Self { created: now, last_used: now }
+    }
+
+    fn is_valid(&self, now: Instant) -> bool {
+        now < self.created + LIFETIME && now < self.last_used + IDLE_TIMEOUT
+    }
+
+    /// Notes a request. Returns false if the session has already ended.
+    fn renew(&mut self, now: Instant) -> bool {
+        let is_valid = self.is_valid(now);
+        if is_valid {
+            self.last_used = now;
+        }
+        is_valid
     }
 }
 
@@ -91,15 +109,14 @@ impl Sessions {
         let mut entries = lock(&self.logged_in);
         evict(&mut entries, SESSIONS_PER_PRINCIPAL_MAX, |entry| entry.session.principal == session.principal);
         evict(&mut entries, SESSIONS_MAX, |_| true);
-        entries.insert(blake3::hash(token.as_bytes()), Entry { session, created: now, last_used: now });
+        entries.insert(blake3::hash(token.as_bytes()), Entry { session, expiry: Expiry::new(now) });
         token
     }
 
     pub fn find(&self, token: &str) -> Option<Arc<Session>> {
         let mut entries = lock(&self.logged_in);
-        let entry = entries.get_mut(&blake3::hash(token.as_bytes())).filter(|entry| entry.is_valid())?;
-        entry.last_used = Instant::now();
-        Some(Arc::clone(&entry.session))
+        let entry = entries.get_mut(&blake3::hash(token.as_bytes()))?;
+        entry.expiry.renew(Instant::now()).then(|| Arc::clone(&entry.session))
     }
 
     pub fn remove(&self, session: &Arc<Session>) {
@@ -107,14 +124,14 @@ impl Sessions {
     }
 
     pub fn drop_expired(&self) {
-        lock(&self.logged_in).retain(|_, entry| entry.is_valid());
+        lock(&self.logged_in).retain(|_, entry| entry.expiry.is_valid(Instant::now()));
     }
 }
 
 /// Removes the least recently used of the selected entries if there are `limit` of them.
 fn evict(entries: &mut HashMap<blake3::Hash, Entry>, limit: usize, select: impl Fn(&Entry) -> bool) {
     let selected = || entries.iter().filter(|(_, entry)| select(entry));
-    let oldest = selected().min_by_key(|(_, entry)| entry.last_used).map(|(key, _)| *key);
+    let oldest = selected().min_by_key(|(_, entry)| entry.expiry.last_used).map(|(key, _)| *key);
     if let Some(key) = oldest.filter(|_| selected().count() >= limit) {
         entries.remove(&key);
     }
@@ -123,4 +140,25 @@ fn evict(entries: &mut HashMap<blake3::Hash, Entry>, limit: usize, select: impl 
 /// 256 bits from a cryptographically secure generator.
 fn new_token() -> String {
     format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_session_ends_and_a_late_request_does_not_revive_it() {
+        let login = Instant::now();
+        let mut expiry = Expiry::new(login);
+        assert!(!expiry.renew(login + IDLE_TIMEOUT));
+        assert!(!expiry.renew(login + IDLE_TIMEOUT + Duration::from_secs(1)));
+    }
+
+    #[test]
+    fn requests_extend_a_session_only_up_to_its_lifetime() {
+        let (login, step) = (Instant::now(), IDLE_TIMEOUT / 2);
+        let mut expiry = Expiry::new(login);
+        let ended = (1..1_000).map(|n| step * n).find(|age| !expiry.renew(login + *age));
+        assert_eq!(ended, Some(LIFETIME));
+    }
 }

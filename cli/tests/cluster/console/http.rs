@@ -1,6 +1,7 @@
 //! Escaping, CSRF, logins and rights. The tests share the clusters of other modules.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use quorate_chaos::cluster::Cluster;
 use quorate_chaos::drill::library::Library;
@@ -10,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::common::{pipe, quorate, runtime, until};
+use crate::security::clients::Issuer;
 use crate::{commands, security};
 
 const SCRIPT: &str = "<script>alert(1)</script>";
@@ -215,6 +217,27 @@ fn a_user_has_the_rights_of_the_cluster_and_is_named_in_the_audit_log() {
     second.get("/topics").assert(200, "console-ana");
     run(cluster, "user delete console-ana", "");
     until("the end of the session", || (second.get("/topics").status() == 303).then_some(()));
+}
+
+#[test]
+fn a_token_opens_a_session_that_ends_when_the_token_expires() {
+    let (mut cluster, issuer) = (security::fixture::separate(), Issuer::generate());
+    issuer.configure(&mut cluster);
+    run(&cluster, "acl grant jwt:svc describe --topic orders", "");
+    let mut browser = Browser::new(&cluster, 1);
+    let forged = Issuer::generate().token(Duration::from_secs(600));
+    browser.post("/login", &format!("token={forged}")).assert(401, "did not accept");
+    // Start again with a longer life if the machine is too slow to show a page before the token expires.
+    let mut life = Duration::from_secs(1);
+    until("a page for the token's principal", || {
+        life *= 2;
+        let reply = browser.post("/login", &format!("token={}", issuer.token(life)));
+        browser.cookie = (reply.status() == 303).then(|| reply.between("\r\nset-cookie: ", ";").to_owned())?;
+        let page = browser.get("/topics");
+        (page.status() == 200 && page.0.contains("jwt:svc")).then_some(())
+    });
+    let expired = until("the end of the session", || Some(browser.get("/topics")).filter(|page| page.status() != 200));
+    expired.assert(303, "location: /login");
 }
 
 #[test]

@@ -316,11 +316,15 @@ fn profiles_roles_and_rules_are_managed_from_the_command_line() {
 }
 
 /// An identity provider.
-struct Issuer(Ed25519KeyPair);
+pub struct Issuer(Ed25519KeyPair);
 
 impl Issuer {
+    pub fn generate() -> Self {
+        Self(Ed25519KeyPair::generate().unwrap())
+    }
+
     /// Restarts the cluster with this issuer in its configuration.
-    fn configure(&self, cluster: &mut Cluster) {
+    pub fn configure(&self, cluster: &mut Cluster) {
         let x = BASE64_URL_SAFE_NO_PAD.encode(self.0.public_key());
         let keys = cluster.files().root.join("jwks.json");
         std::fs::write(&keys, json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": x}]}).to_string()).unwrap();
@@ -340,7 +344,7 @@ impl Issuer {
     }
 
     /// A token for `svc` that expires after `life`.
-    fn token(&self, life: Duration) -> String {
+    pub fn token(&self, life: Duration) -> String {
         let expires = (SystemTime::now() + life).duration_since(UNIX_EPOCH).unwrap().as_secs_f64();
         let claims = json!({"iss": "https://id", "aud": "quorate", "sub": "svc", "exp": expires});
         let message = [json!({"alg": "EdDSA"}), claims].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()));
@@ -352,7 +356,7 @@ impl Issuer {
 /// These cases change the cluster's configuration and its admins, so they have their own cluster.
 #[test]
 fn tokens_are_renewed_without_an_error_and_the_ca_key_recovers_a_lost_admin() {
-    let (mut cluster, issuer) = (separate(), Issuer(Ed25519KeyPair::generate().unwrap()));
+    let (mut cluster, issuer) = (separate(), Issuer::generate());
     issuer.configure(&mut cluster);
     let file = cluster.files().root.join("token");
     runtime().block_on(streams_outlive_their_token(&cluster, &issuer, &file));
@@ -377,7 +381,7 @@ fn tokens_are_renewed_without_an_error_and_the_ca_key_recovers_a_lost_admin() {
 async fn streams_outlive_their_token(cluster: &Cluster, issuer: &Issuer, file: &Path) {
     let name = "tokens";
     prepare(cluster, &all_rules("jwt:svc", name), name).await;
-    let forger = Issuer(Ed25519KeyPair::generate().unwrap());
+    let forger = Issuer::generate();
     let forged = Credentials::token_provider(move || std::future::ready(Ok(forger.token(LIMIT))));
     assert!(login_refusal(connect(cluster, forged).await).message.contains("signature"));
 

@@ -1,7 +1,7 @@
 //! Secure clusters: TLS, authentication, ACLs and the audit log.
 
 mod audit;
-mod clients;
+pub mod clients;
 pub mod fixture;
 mod rpcs;
 mod setup;
