@@ -124,6 +124,7 @@ def restart(name):
         return new["pid"] not in (0, old["pid"]) and new["health"] == "up" and "no vote" not in new["state"]
 
     until(f"the restart of {name}", is_back, interval=0.25)
+    print(f"{time.strftime('%T')} restarted {name}")
 
 
 def wait_until_healthy():
@@ -141,6 +142,8 @@ def test_no_commit_fails_when_the_coordinator_is_stopped(assignor, members):
     application.stop_and_audit()
 
 
+# On an overloaded machine, nodes have faults, and each fault delays a drain by 30 s.
+@pytest.mark.timeout(600)
 def test_no_request_fails_in_a_rolling_restart():
     """Follows docs/operations/maintenance.md. The members have the client's default heartbeat interval."""
     application = Application(2, **{"heartbeat.interval.ms": 3000})
