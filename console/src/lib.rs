@@ -84,7 +84,7 @@ impl Console {
 
     async fn connect(&self, security: SecurityConfig) -> Result<Client, ConnectError> {
         let builder = Client::builder().observers(&self.config.observers).cluster(self.config.cluster);
-        let builder = builder.client_id(format!("console@{}", self.config.name));
+        let builder = builder.client_id(format!("console@{}", self.config.name)).admin_tool(true);
         builder.security(security).connect_timeout(CONNECT_TIMEOUT).build().await
     }
 }
@@ -110,7 +110,7 @@ pub fn start(config: ConsoleConfig) -> Result<(), ConsoleError> {
     std::thread::Builder::new().name("console".to_owned()).spawn(move || match run() {
         Ok((runtime, incoming, console)) => {
             drop(report.send(Ok(())));
-            runtime.block_on(http::serve(incoming, Arc::new(console)));
+            runtime.block_on(http::serve(incoming, pages::routes().merge(auth::routes()), Arc::new(console)));
         }
         Err(error) => drop(report.send(Err(error))),
     })?;

@@ -97,7 +97,8 @@ async fn run(
     if let Some(incoming) = kafka {
         let _runtime = client_io.enter();
         let (broker, config, tls) = (Arc::clone(&services.broker), config.clone(), tls.clone());
-        serve_kafka(KafkaListener { incoming, broker, config, tls });
+        let draining = primary.process.as_ref().expect("the first shard is the primary").lifecycle.hold_drain();
+        serve_kafka(KafkaListener { incoming, broker, config, tls, draining });
     }
     services.start((clients, client_io), (peers, peer_io));
     let post = move |event| post.push(ShellEvent::from(event));

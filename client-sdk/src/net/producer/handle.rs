@@ -428,7 +428,10 @@ impl Future for DeliveryFuture {
 
     /// Cancellation: safe. The record is still delivered.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.outcome).poll(context).map(|outcome| outcome.unwrap_or_else(|_| Err(abandoned())))
+        // Once a task has used up tokio's budget, a set of these futures would poll all its finished members in vain,
+        // again and again, and could overlook the oldest for seconds. Sending uses the budget, so the task still yields.
+        let outcome = std::pin::pin!(tokio::task::unconstrained(&mut self.outcome));
+        outcome.poll(context).map(|outcome| outcome.unwrap_or_else(|_| Err(abandoned())))
     }
 }
 
