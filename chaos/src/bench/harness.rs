@@ -6,7 +6,6 @@ use quorate_client::{Client, Reason, Retention};
 
 use super::report::Report;
 use crate::audit::{read_back, PartitionOffsets};
-use crate::cluster::process::ProcessId;
 use crate::cluster::{Cluster, ClusterAccess, ClusterView, LaunchOptions};
 use crate::measure::ms;
 use crate::measure::probe::{machine_limits, MachineLimits};
@@ -65,9 +64,7 @@ impl Harness {
 
     /// Starts to measure the resource usage of this process and of the cluster's processes on this host.
     pub(super) async fn meter(&self) -> Result<UsageMeter, Error> {
-        let mut processes = vec![("client", ProcessId::current())];
-        processes.extend(self.view.processes().await?);
-        Ok(UsageMeter::start(processes))
+        Ok(UsageMeter::start(self.view.processes().await?))
     }
 
     /// Reads the topic back from `from` with a new client, and adds the audit and the load's figures to `report`.

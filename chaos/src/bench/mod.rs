@@ -21,5 +21,5 @@ pub use consume::{consume, ConsumeSettings};
 pub use failover::{failover, FailoverSettings, Fault};
 pub use harness::{ProgressFn, Target};
 pub use publish::{publish, PublishSettings};
-pub use report::{CatchUpFigures, ConsumeFigures, EndToEnd, FailoverFigures, Report};
+pub use report::{BusyThread, CatchUpFigures, ConsumeFigures, EndToEnd, FailoverFigures, Report};
 pub use steady::{steady, SteadySettings};

@@ -7,8 +7,11 @@ use serde::Serialize;
 
 use crate::audit::Audit;
 use crate::measure::probe::MachineLimits;
-use crate::measure::usage::Usage;
+use crate::measure::usage::{ThreadUsage, Usage, CLIENT};
 use crate::measure::{LatencyMs, Percentiles, Second};
+
+/// The length of [`Report::busiest_threads`].
+const BUSIEST_THREADS: usize = 8;
 
 /// The result of one benchmark.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -34,6 +37,12 @@ pub struct Report {
     /// The same by `role/thread`, for threads with at least 1 % of the total. `client` is this process.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub cpu_us_by_thread: BTreeMap<String, f64>,
+    /// The single threads of the cluster's processes that used the most CPU time, busiest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub busiest_threads: Vec<BusyThread>,
+    /// Context switches per second in the cluster's processes, without this client.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub context_switches_per_s: Option<f64>,
     /// Bytes that all these processes wrote to storage, per acknowledged payload byte.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes_written_per_byte: Option<f64>,
@@ -56,6 +65,17 @@ pub struct Report {
     pub findings: Vec<String>,
     /// Counts for each second.
     pub timeline: Vec<Second>,
+}
+
+/// The cost of one thread of one process.
+#[derive(Clone, Debug, Serialize)]
+pub struct BusyThread {
+    /// The process, such as `node-2`.
+    pub process: String,
+    /// The thread's name.
+    pub thread: String,
+    /// Its CPU time per record that the whole cluster acknowledged.
+    pub cpu_us_per_record: f64,
 }
 
 /// The figures of `bench failover`.
@@ -133,8 +153,24 @@ impl Report {
         let per_record = |cpu: Duration| (cpu.as_secs_f64() * 1e7 / count).round() / 10.0;
         self.cpu_us_per_record = Some(per_record(usage.cpu));
         self.bytes_written_per_byte = Some((usage.written as f64 / (count * size as f64) * 100.0).round() / 100.0);
-        let threads = usage.threads.iter().filter(|(_, cpu)| **cpu * 100 >= usage.cpu && !cpu.is_zero());
-        self.cpu_us_by_thread = threads.map(|(name, cpu)| (name.clone(), per_record(*cpu))).collect();
+        let mut by_name: BTreeMap<String, Duration> = BTreeMap::new();
+        for ThreadUsage { role, stat, .. } in &usage.threads {
+            *by_name.entry(format!("{role}/{}", stat.name)).or_default() += stat.cpu;
+        }
+        by_name.retain(|_, cpu| *cpu * 100 >= usage.cpu && !cpu.is_zero());
+        self.cpu_us_by_thread = by_name.into_iter().map(|(name, cpu)| (name, per_record(cpu))).collect();
+
+        let mut cluster: Vec<&ThreadUsage> = usage.threads.iter().filter(|thread| thread.role != CLIENT).collect();
+        cluster.sort_by_key(|thread| std::cmp::Reverse(thread.stat.cpu));
+        let busy = |thread: &&ThreadUsage| BusyThread {
+            process: thread.process.clone(),
+            thread: thread.stat.name.clone(),
+            cpu_us_per_record: (thread.stat.cpu.as_secs_f64() * 1e8 / count).round() / 100.0,
+        };
+        self.busiest_threads = cluster.iter().take(BUSIEST_THREADS).map(busy).collect();
+        let switches: u64 = cluster.iter().map(|thread| thread.stat.context_switches).sum();
+        self.context_switches_per_s =
+            (!cluster.is_empty()).then(|| (switches as f64 / usage.elapsed.as_secs_f64()).round());
     }
 
     /// Whether the audit of the log is clean, and every group received and acknowledged each record once.
@@ -173,6 +209,7 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::process::ThreadStat;
 
     #[test]
     fn the_json_has_the_documented_fields() {
@@ -180,8 +217,12 @@ mod tests {
         report.failover = Some(FailoverFigures::default());
         report.catch_up = Some(CatchUpFigures::default());
         report.consume = Some(ConsumeFigures { end_to_end: vec![EndToEnd::default()], ..ConsumeFigures::default() });
-        let threads = [("server/wal".to_owned(), Duration::from_millis(2))].into();
-        let usage = Usage { cpu: Duration::from_millis(5), written: 40_000, threads };
+        let thread = |role, process: &str, ms| {
+            let stat = ThreadStat { name: "wal".to_owned(), cpu: Duration::from_millis(ms), context_switches: 30 };
+            ThreadUsage { role, process: process.to_owned(), stat }
+        };
+        let threads = vec![thread("server", "node-1", 1), thread("server", "node-2", 2), thread(CLIENT, CLIENT, 3)];
+        let usage = Usage { elapsed: Duration::from_secs(2), cpu: Duration::from_millis(5), written: 40_000, threads };
         report.set_rates(100, 200, Duration::from_secs(2), Some(&usage));
         let json = serde_json::to_value(&report).expect("serializes");
         let fields =
@@ -194,6 +235,9 @@ mod tests {
         }
         assert_eq!(json["cpu_us_per_record"], 50.0);
         assert_eq!(json["bytes_written_per_byte"], 2.0);
-        assert_eq!(json["cpu_us_by_thread"]["server/wal"], 20.0);
+        assert_eq!(json["cpu_us_by_thread"]["server/wal"], 30.0);
+        assert_eq!(json["busiest_threads"][0]["process"], "node-2");
+        assert_eq!(json["busiest_threads"][0]["cpu_us_per_record"], 20.0);
+        assert_eq!(json["context_switches_per_s"], 30.0);
     }
 }

@@ -25,7 +25,7 @@ use std::time::Duration;
 pub use access::{ClusterAccess, Secret};
 pub use handle::{Cluster, LaunchOptions, RestartGuard, DEV_WAL_SIZE};
 pub(crate) use view::supervisor_of;
-pub use view::ClusterView;
+pub use view::{ClusterView, LocalProcess};
 
 /// Longest wait for a state that the cluster must reach by itself.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

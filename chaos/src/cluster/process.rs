@@ -153,18 +153,32 @@ pub fn cpu_of(pids: &[ProcessId]) -> Duration {
     pids.iter().filter_map(|pid| pid.stat().ok()).map(|stat| stat.cpu).sum()
 }
 
-/// CPU time of a process by thread name. Threads with the same name are summed. Empty if the process has exited.
+/// What one thread has used since it started.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ThreadStat {
+    /// The thread's name, which the kernel cuts to 15 bytes.
+    pub name: String,
+    /// CPU time, user and kernel, in steps of 10 ms.
+    pub cpu: Duration,
+    /// Voluntary and involuntary context switches.
+    pub context_switches: u64,
+}
+
+/// The threads of a process, by thread ID. Empty if the process has exited.
 #[must_use]
-pub fn cpu_by_thread(pid: ProcessId) -> BTreeMap<String, Duration> {
-    let mut threads = BTreeMap::new();
-    for entry in std::fs::read_dir(format!("/proc/{}/task", pid.0)).into_iter().flatten().flatten() {
-        let Ok(text) = std::fs::read_to_string(entry.path().join("stat")) else { continue };
-        let name = text.split_once('(').and_then(|(_, rest)| rest.rsplit_once(')')).map(|(name, _)| name.to_owned());
-        if let (Some(name), Some(stat)) = (name, parse_stat(&text)) {
-            *threads.entry(name).or_default() += stat.cpu;
-        }
-    }
-    threads
+pub fn threads(pid: ProcessId) -> BTreeMap<u32, ThreadStat> {
+    let read = |entry: std::fs::DirEntry| {
+        let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
+        let status = std::fs::read_to_string(entry.path().join("status")).ok()?;
+        let switches = status.lines().filter_map(|line| line.split_once("ctxt_switches:"));
+        let thread = ThreadStat {
+            name: stat.split_once('(')?.1.rsplit_once(')')?.0.to_owned(),
+            cpu: parse_stat(&stat)?.cpu,
+            context_switches: switches.filter_map(|(_, count)| count.trim().parse::<u64>().ok()).sum(),
+        };
+        Some((entry.file_name().to_str()?.parse().ok()?, thread))
+    };
+    std::fs::read_dir(format!("/proc/{}/task", pid.0)).into_iter().flatten().flatten().filter_map(read).collect()
 }
 
 #[cfg(test)]
@@ -184,7 +198,8 @@ mod tests {
     fn this_process_is_alive_and_has_a_parent() {
         let own = ProcessId::current();
         assert!(own.is_alive());
-        assert!(!cpu_by_thread(own).is_empty());
+        std::thread::sleep(Duration::from_millis(1));
+        assert!(threads(own).values().any(|thread| thread.context_switches > 0));
         assert!(descendants(own.stat().expect("own stat").parent).contains(&own));
     }
 

@@ -9,6 +9,17 @@ use super::{POLL, WAIT_TIMEOUT};
 use crate::cluster::process::ProcessId;
 use crate::Error;
 
+/// A process on this host.
+#[derive(Clone, Debug)]
+pub struct LocalProcess {
+    /// `server`, `supervisor`, `observer` or `client`.
+    pub role: &'static str,
+    /// A name such as `node-2`.
+    pub name: String,
+    /// Its ID.
+    pub pid: ProcessId,
+}
+
 /// The observers' view of a running cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterView {
@@ -68,11 +79,11 @@ impl ClusterView {
         supervisor_of(node).ok_or_else(|| Error::new(format!("node {id} ({node}) has no supervisor as its parent")))
     }
 
-    /// Every process of the cluster on this host, with its role: `server`, `supervisor`, `observer`.
+    /// Every process of the cluster on this host.
     ///
     /// # Errors
     /// The observers do not answer.
-    pub async fn processes(&self) -> Result<Vec<(&'static str, ProcessId)>, Error> {
+    pub async fn processes(&self) -> Result<Vec<LocalProcess>, Error> {
         let mut all = Vec::new();
         for node in self.nodes().await? {
             let pid = ProcessId(node.pid);
@@ -80,10 +91,10 @@ impl ClusterView {
                 continue;
             }
             let server = node.role == "server";
-            all.push((if server { "server" } else { "observer" }, pid));
-            if server {
-                all.extend(supervisor_of(pid).map(|pid| ("supervisor", pid)));
+            if let Some(pid) = supervisor_of(pid).filter(|_| server) {
+                all.push(LocalProcess { role: "supervisor", name: format!("{}-supervisor", node.name), pid });
             }
+            all.push(LocalProcess { role: if server { "server" } else { "observer" }, name: node.name, pid });
         }
         Ok(all)
     }

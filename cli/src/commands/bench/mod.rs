@@ -185,6 +185,13 @@ fn print_report(report: &Report, output: &Output) {
     for (thread, cpu) in &report.cpu_us_by_thread {
         output.line(&format!("    {thread:<24}{cpu:>10.1} µs"));
     }
+    if let Some(switches) = report.context_switches_per_s {
+        output.line(&format!("cluster: {switches} context switches per second; its busiest threads, per record:"));
+    }
+    for busy in &report.busiest_threads {
+        let name = format!("{}/{}", busy.process, busy.thread);
+        output.line(&format!("    {name:<24}{:>10.2} µs", busy.cpu_us_per_record));
+    }
     let Some(figures) = &report.failover else { return };
     output.line(&format!("gaps (ms): {:?}", figures.gap_ms.all));
     let pause = &figures.longest_pause_ms;
