@@ -19,6 +19,7 @@ pub mod cluster;
 pub mod drill;
 mod error;
 pub mod group;
+mod html;
 pub mod kafka;
 pub mod measure;
 pub mod verify;

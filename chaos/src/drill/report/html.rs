@@ -1,34 +1,19 @@
 //! Self-contained HTML pages: one for each report, and the library's index. They load nothing and run no script.
 
 use jiff::civil::Date;
-use maud::{html, Markup, PreEscaped, DOCTYPE};
+use maud::{html, Markup};
 
 use super::chart::{self, TrendPoint};
 use super::{format_ms, format_optional_ms, Failover, Report, Verdict};
 use crate::drill::plan::{ClusterKind, WEEKLY};
 use crate::group::GroupAudit;
+use crate::html::page;
 use crate::kafka::KafkaAudit;
 
 /// Rows of a report's failover table. The JSON file has all of them.
 const MAX_FAILOVER_ROWS: usize = 12;
 /// Bars of each trend chart.
 const MAX_TREND_POINTS: usize = 104;
-
-fn page(title: &str, body: &Markup) -> String {
-    let page = html! {
-        (DOCTYPE)
-        html lang="en" {
-            head {
-                meta charset="utf-8";
-                meta name="viewport" content="width=device-width, initial-scale=1";
-                title { (title) }
-                style { (PreEscaped(include_str!("style.css"))) }
-            }
-            body { (body) }
-        }
-    };
-    page.into_string()
-}
 
 fn verdict(verdict: Verdict) -> Markup {
     html! { span class=(format!("verdict {verdict}")) { (verdict.to_string().replace('_', " ")) } }
@@ -73,7 +58,7 @@ pub fn report(report: &Report) -> String {
             " · data in " (report.file_stem()) ".json · check with " code { "quorate chaos verify" }
         }
     };
-    page(&format!("Drill {}: {} ({})", report.number, report.name, report.judgement.verdict), &body)
+    page(&format!("Drill {}: {} ({})", report.number, report.name, report.judgement.verdict), "", &body)
 }
 
 fn summary(report: &Report) -> Markup {
@@ -303,7 +288,7 @@ pub fn index(reports: &[Report], missed_weeks: &[Date], notes_of: impl Fn(u64) -
         }
         footer { "This page is derived from the signed reports. Check them with " code { "quorate chaos verify" } "." }
     };
-    page("Quorate chaos drills", &body)
+    page("Quorate chaos drills", "", &body)
 }
 
 #[cfg(test)]

@@ -1,0 +1,67 @@
+//! The plot area of an SVG chart. Colours come from `style.css`.
+
+use maud::{html, Markup};
+
+pub(crate) const WIDTH: f64 = 820.0;
+pub(crate) const LEFT: f64 = 58.0;
+pub(crate) const RIGHT: f64 = WIDTH - 12.0;
+
+/// A plot area with a linear value axis that starts at 0.
+pub(crate) struct Panel {
+    pub(crate) top: f64,
+    pub(crate) bottom: f64,
+    step: f64,
+    max: f64,
+}
+
+impl Panel {
+    pub(crate) fn new(top: f64, bottom: f64, highest: f64) -> Self {
+        let step = round_step(highest / 4.0);
+        Self { top, bottom, step, max: (highest / step).ceil().max(1.0) * step }
+    }
+
+    pub(crate) fn y(&self, value: f64) -> f64 {
+        round(self.bottom - (self.bottom - self.top) * value / self.max)
+    }
+
+    pub(crate) fn grid(&self, title: &str, label: impl Fn(f64) -> String) -> Markup {
+        html! {
+            text.title x=(LEFT) y=(self.top - 10.0) { (title) }
+            @for value in ticks(self.step, self.max) {
+                line.grid x1=(LEFT) x2=(RIGHT) y1=(self.y(value)) y2=(self.y(value)) {}
+                text x=(LEFT - 8.0) y=(self.y(value) + 4.0) text-anchor="end" { (label(value)) }
+            }
+        }
+    }
+
+    pub(crate) fn bar(&self, class: &str, (from, to): (f64, f64), value: f64, tooltip: &str) -> Markup {
+        let (width, height) = (round((to - from) * 0.84), round(self.bottom - self.y(value)));
+        html! {
+            rect class=(class) x=(round(from + (to - from) * 0.08)) width=(width) y=(self.y(value)) height=(height) {
+                title { (tooltip) }
+            }
+        }
+    }
+}
+
+/// The smallest of 1, 2, 5, 10, 20 and so on that is at least `raw`.
+pub(crate) fn round_step(raw: f64) -> f64 {
+    let magnitude = 10_f64.powf(raw.max(1.0).log10().floor());
+    [1.0, 2.0, 5.0].into_iter().map(|factor| factor * magnitude).find(|step| *step >= raw).unwrap_or(10.0 * magnitude)
+}
+
+pub(crate) fn ticks(step: f64, max: f64) -> impl Iterator<Item = f64> {
+    (0..20).map(move |number| f64::from(number) * step).take_while(move |value| *value <= max)
+}
+
+pub(crate) fn round(coordinate: f64) -> f64 {
+    (coordinate * 100.0).round() / 100.0
+}
+
+pub(crate) fn axis_ms(ms: f64) -> String {
+    if ms >= 1_000.0 {
+        format!("{} s", ms / 1_000.0)
+    } else {
+        format!("{ms} ms")
+    }
+}
