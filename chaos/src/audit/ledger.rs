@@ -1,6 +1,9 @@
 //! The outcome of every record of a load, and its comparison with what an independent reader finds in the log.
 //!
 //! The ledger has one slot per record, so nothing is sampled or estimated. [`Audit`] defines the terms of the reports.
+//! A reader may also run during the load, and free the slots of the records that it has confirmed.
+
+use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +35,13 @@ pub const UNKNOWN_OFFSET: u64 = u64::MAX;
 #[derive(Clone, Debug)]
 pub struct Ledger {
     run: u64,
-    states: Vec<RecordState>,
+    /// The states of the records from number `first` on.
+    states: VecDeque<RecordState>,
+    first: u64,
+    /// The refused and unresolved records before `first`. All others before it were acknowledged and read.
+    failed: BTreeMap<u64, RecordState>,
+    /// The partition and offset of the records that were read before they had an outcome.
+    read_early: BTreeMap<u64, (u32, u64)>,
     seen: Bitmap,
     keys: Vec<Option<u64>>,
     read_to: Vec<u64>,
@@ -96,7 +105,10 @@ impl Ledger {
     pub fn new(run: u64) -> Self {
         Self {
             run,
-            states: Vec::new(),
+            states: VecDeque::new(),
+            first: 0,
+            failed: BTreeMap::new(),
+            read_early: BTreeMap::new(),
             seen: Bitmap::default(),
             keys: Vec::new(),
             read_to: Vec::new(),
@@ -113,7 +125,7 @@ impl Ledger {
 
     /// Record `index` was handed to the SDK.
     pub fn sent(&mut self, index: u64) {
-        let at = usize::try_from(index).expect("record numbers fit in memory");
+        let at = self.slot(index).expect("a record is sent once");
         if self.states.len() <= at {
             self.states.resize(at + 1, RecordState::Pending);
         }
@@ -122,8 +134,8 @@ impl Ledger {
 
     /// Records the outcome of record `index`. Panics if the record was not sent, or already has an outcome.
     pub fn settle(&mut self, index: u64, state: RecordState) {
-        let at = usize::try_from(index).expect("record numbers fit in memory");
-        let slot = self.states.get_mut(at).expect("a record is sent before it has an outcome");
+        let slot =
+            self.slot(index).and_then(|at| self.states.get_mut(at)).expect("a record is sent before it has an outcome");
         assert_eq!(*slot, RecordState::Pending, "record {index} got a second outcome");
         *slot = state;
         match state {
@@ -131,6 +143,30 @@ impl Ledger {
             RecordState::Acknowledged { .. } => self.audit.acknowledged += 1,
             RecordState::Refused => self.audit.refused += 1,
             RecordState::Unresolved => self.audit.unresolved += 1,
+        }
+        if let Some((partition, offset)) = self.read_early.remove(&index) {
+            self.check_outcome(partition, offset, index);
+        }
+    }
+
+    /// The position of record `index` in `states`, unless it has been forgotten.
+    fn slot(&self, index: u64) -> Option<usize> {
+        usize::try_from(index.checked_sub(self.first)?).ok()
+    }
+
+    /// Frees the slots up to the first record that has no outcome, or that is acknowledged and not read yet. One bit
+    /// remains of each confirmed record, so the audit stays exact. [`Self::receipts`] no longer lists them.
+    pub fn forget_confirmed(&mut self) {
+        while let Some(&state) = self.states.front() {
+            match state {
+                RecordState::Acknowledged { .. } if self.seen.contains(self.first) => {}
+                RecordState::Acknowledged { .. } | RecordState::Pending => return,
+                RecordState::Refused | RecordState::Unresolved => {
+                    self.failed.insert(self.first, state);
+                }
+            }
+            self.states.pop_front();
+            self.first += 1;
         }
     }
 
@@ -142,7 +178,7 @@ impl Ledger {
 
     /// The number, partition and offset of every acknowledged record.
     pub fn receipts(&self) -> impl Iterator<Item = (u64, u32, u64)> + '_ {
-        (0..).zip(&self.states).filter_map(|(index, state)| match *state {
+        (self.first..).zip(&self.states).filter_map(|(index, state)| match *state {
             RecordState::Acknowledged { partition, offset } => Some((index, partition, offset)),
             _ => None,
         })
@@ -174,24 +210,28 @@ impl Ledger {
             self.add_finding(format!("{partition}/{offset}: record {} is a duplicate", header.index));
             return;
         }
-        let at = usize::try_from(header.index).unwrap_or(usize::MAX);
-        match self.states.get(at).copied() {
+        self.check_outcome(partition, offset, header.index);
+        self.check_order(partition, offset, header);
+    }
+
+    /// Compares the place at which record `index` was read with its outcome, now or once it has one.
+    fn check_outcome(&mut self, partition: u32, offset: u64, index: u64) {
+        match self.slot(index).map_or_else(|| self.failed.get(&index), |at| self.states.get(at)).copied() {
+            Some(RecordState::Pending) => {
+                self.read_early.insert(index, (partition, offset));
+            }
             Some(RecordState::Acknowledged { partition: p, offset: o })
                 if p != partition || (o != offset && o != UNKNOWN_OFFSET) =>
             {
                 self.audit.duplicate += 1;
-                self.add_finding(format!("{partition}/{offset}: record {} was acknowledged at {p}/{o}", header.index));
+                self.add_finding(format!("{partition}/{offset}: record {index} was acknowledged at {p}/{o}"));
             }
             Some(RecordState::Refused) | None => {
                 self.audit.phantom += 1;
-                self.add_finding(format!(
-                    "{partition}/{offset}: record {} was refused, but is in the log",
-                    header.index
-                ));
+                self.add_finding(format!("{partition}/{offset}: record {index} was refused, but is in the log"));
             }
             _ => {}
         }
-        self.check_order(partition, offset, header);
     }
 
     fn check_order(&mut self, partition: u32, offset: u64, header: PayloadHeader) {
@@ -213,9 +253,9 @@ impl Ledger {
     /// partition.
     #[must_use]
     pub fn close(mut self, read_to_end: bool) -> (Audit, Vec<String>) {
-        for index in 0..self.states.len() {
-            let RecordState::Acknowledged { partition, offset } = self.states[index] else { continue };
-            if self.seen.contains(index as u64) {
+        for (index, state) in (self.first..).zip(std::mem::take(&mut self.states)) {
+            let RecordState::Acknowledged { partition, offset } = state else { continue };
+            if self.seen.contains(index) {
                 continue;
             }
             let passed = self.read_to.get(partition as usize).is_some_and(|&to| offset < to);
@@ -336,6 +376,48 @@ mod tests {
         ledger.read(0, 1, &value(1, 0, 1));
         let (audit, _) = ledger.close(true);
         assert_eq!((audit.phantom, audit.unresolved), (1, 1));
+    }
+
+    /// Reads as a consumer does during a load.
+    fn deliver(ledger: &mut Ledger, offset: u64, index: u64) {
+        ledger.read(0, offset, &value(index, 0, index));
+        ledger.forget_confirmed();
+    }
+
+    #[test]
+    fn a_reader_that_keeps_up_needs_no_memory_for_old_records() {
+        let mut ledger = Ledger::new(1);
+        for index in 0..1_000 {
+            ledger.sent(index);
+            // The delivery overtakes the receipt.
+            deliver(&mut ledger, index, index);
+            ledger.settle(index, RecordState::Acknowledged { partition: 0, offset: index });
+        }
+        assert_eq!((ledger.states.len(), ledger.read_early.len()), (1, 0));
+        assert!(ledger.close(true).0.is_clean());
+    }
+
+    #[test]
+    fn forgetting_hides_no_loss_duplicate_or_reordering() {
+        let mut ledger = ledger(6);
+        [0, 1, 0, 3, 2, 5].into_iter().for_each(|index| deliver(&mut ledger, index, index));
+        let (audit, findings) = ledger.close(false);
+        assert_eq!((audit.duplicate, audit.reordered, audit.lost), (1, 1, 1));
+        assert_eq!(findings[2], "record 4, acknowledged at 0/4, is missing");
+    }
+
+    #[test]
+    fn a_delivery_is_checked_against_an_outcome_that_comes_later_or_was_forgotten() {
+        let mut ledger = Ledger::new(1);
+        (0..4).for_each(|index| ledger.sent(index));
+        ledger.settle(0, RecordState::Refused);
+        ledger.settle(1, RecordState::Unresolved);
+        ledger.forget_confirmed();
+        (0..4).for_each(|index| deliver(&mut ledger, index, index));
+        ledger.settle(2, RecordState::Refused);
+        ledger.settle(3, RecordState::Acknowledged { partition: 0, offset: 9 });
+        let (audit, _) = ledger.close(true);
+        assert_eq!((audit.phantom, audit.duplicate), (2, 1));
     }
 
     #[test]

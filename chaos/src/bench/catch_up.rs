@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use futures::future::try_join_all;
 use quorate_client::{Offset, StartAt};
 
-use super::harness::{Harness, ProgressFn, Target};
+use super::harness::{Harness, ProgressFn};
 use super::report::{CatchUpFigures, Report};
+use super::target::Target;
 use crate::audit::end_offsets;
 use crate::cluster::ClusterAccess;
 use crate::workload::{LoadSpec, LoadTracker, OpenLoop};
@@ -17,8 +18,6 @@ use crate::Error;
 
 /// Records per second while the backlog is written: more than any cluster accepts.
 const FILL_RATE: f64 = 1e6;
-/// The first publishes open connections and compete with the write-back of the backlog. They are not measured.
-const WARM_UP: Duration = Duration::from_secs(2);
 
 /// Parameters of [`catch_up()`].
 #[derive(Clone, Debug)]
@@ -31,6 +30,8 @@ pub struct CatchUpSettings {
     pub readers: u32,
     /// Payload size in bytes.
     pub size: usize,
+    /// The first publishes open connections and compete with the write-back of the backlog. They are not measured.
+    pub warm_up: Duration,
     /// How long publish latency is measured before the readers start.
     pub baseline: Duration,
 }
@@ -61,6 +62,7 @@ pub async fn catch_up(target: Target, settings: &CatchUpSettings, progress: Prog
     report.set("rate", settings.rate);
     report.set("readers", settings.readers);
     report.set("size", settings.size);
+    report.set("warm_up", settings.warm_up.as_secs_f64());
     report.set("seconds", settings.baseline.as_secs_f64());
     report.set_rates(stats.ledger.acknowledged(), settings.size, elapsed, None);
     progress("reading everything back");
@@ -80,7 +82,7 @@ async fn measure(
 ) -> Result<CatchUpFigures, Error> {
     let take_latency = || std::mem::take(&mut load.stats().latency).summary();
     progress("publishing without readers");
-    tokio::time::sleep(WARM_UP).await;
+    tokio::time::sleep(settings.warm_up).await;
     take_latency();
     tokio::time::sleep(settings.baseline).await;
     let baseline_latency_ms = take_latency();

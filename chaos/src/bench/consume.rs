@@ -10,8 +10,9 @@ use quorate_client::{GroupConsumer, StartAt};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::harness::{Harness, ProgressFn, Target};
+use super::harness::{Harness, ProgressFn};
 use super::report::{ConsumeFigures, EndToEnd, Report};
+use super::target::Target;
 use crate::audit::{end_offsets, Ledger, PartitionOffsets};
 use crate::measure::Latency;
 use crate::workload::payload::PayloadHeader;
@@ -19,9 +20,9 @@ use crate::workload::{closed_loop, LoadSpec, LoadStats, OpenLoop};
 use crate::{group, Error};
 
 /// A member waits for the oldest ack once it has this many whose outcome it has not checked.
-const UNCHECKED_ACKS_MAX: usize = 65_536;
+pub(super) const UNCHECKED_ACKS_MAX: usize = 65_536;
 /// A member stops when it has received nothing for this long after the end of the load. The audit reports the rest.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for a new group to store its offsets.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
@@ -37,7 +38,9 @@ pub struct ConsumeSettings {
     pub groups: Vec<u32>,
     /// Payload size in bytes.
     pub size: usize,
-    /// How long each measurement publishes.
+    /// How long each measurement publishes before it starts.
+    pub warm_up: Duration,
+    /// How long each measurement lasts.
     pub duration: Duration,
     /// Partitions of the topic.
     pub partitions: u32,
@@ -54,6 +57,7 @@ pub async fn consume(target: Target, settings: &ConsumeSettings, progress: Progr
     report.set("rate", settings.rate);
     report.set("groups", settings.groups.clone());
     report.set("size", settings.size);
+    report.set("warm_up", settings.warm_up.as_secs_f64());
     report.set("seconds", settings.duration.as_secs_f64());
     report.set("partitions", settings.partitions);
     let mut run = Run { bench: &bench, settings, progress, report, figures: ConsumeFigures::default(), groups: 0 };
@@ -88,11 +92,11 @@ impl Run<'_> {
     async fn throughput(&mut self) -> Result<(PartitionOffsets, LoadStats), Error> {
         let (bench, settings) = (self.bench, self.settings);
         let from = end_offsets(&bench.client, &bench.topic).await?;
-        (self.progress)(&format!("publishing for {:?}", settings.duration));
-        let spec = LoadSpec::one_producer(&bench.topic, bench.run_id, settings.size);
-        let load =
-            closed_loop(std::slice::from_ref(&bench.client), spec, settings.in_flight, settings.duration).await?;
-        self.report.set_rates(load.stats.ledger.acknowledged(), settings.size, load.elapsed, None);
+        let (warm_up, duration) = (settings.warm_up, settings.warm_up + settings.duration);
+        (self.progress)(&format!("publishing for {duration:?}"));
+        let spec = LoadSpec { warm_up, ..LoadSpec::one_producer(&bench.topic, bench.run_id, settings.size) };
+        let load = closed_loop(std::slice::from_ref(&bench.client), spec, settings.in_flight, duration).await?;
+        self.report.set_rates(load.stats.latency.count(), settings.size, load.elapsed.saturating_sub(warm_up), None);
 
         let records = self.records_since(&from).await?;
         (self.progress)(&format!("consuming {records} records"));
@@ -109,7 +113,8 @@ impl Run<'_> {
 
     async fn latency(&mut self, run_id: u64, groups: u32) -> Result<(), Error> {
         let (bench, settings) = (self.bench, self.settings);
-        let records = (settings.rate * settings.duration.as_secs_f64()).round().max(1.0) as u64;
+        let warm_up = settings.warm_up;
+        let records = (settings.rate * (warm_up + settings.duration).as_secs_f64()).round().max(1.0) as u64;
         (self.progress)(&format!("publishing {records} records at {} per second; groups: {groups}", settings.rate));
         let from = end_offsets(&bench.client, &bench.topic).await?;
         let ((total_sender, total), mut members) = (watch::channel(None), JoinSet::new());
@@ -117,7 +122,7 @@ impl Run<'_> {
             members.spawn(receive(self.join(StartAt::Latest).await?, total.clone()));
             wait_for_offsets(bench, self.groups - 1).await?;
         }
-        let spec = LoadSpec::one_producer(&bench.topic, run_id, settings.size);
+        let spec = LoadSpec { warm_up, ..LoadSpec::one_producer(&bench.topic, run_id, settings.size) };
         let load = OpenLoop::start(&bench.client, spec, settings.rate, Some(records)).await?;
         let origin = load.tracker.started();
         let stats = load.wait().await?;
@@ -125,7 +130,7 @@ impl Run<'_> {
 
         let mut latency = Latency::default();
         for delivery in self.audit_groups(members, &stats.ledger).await?.iter().flat_map(|group| &group.deliveries) {
-            let Some(header) = delivery.header else { continue };
+            let Some(header) = delivery.header.filter(|_| delivery.at >= origin + warm_up) else { continue };
             latency.record(delivery.at.saturating_duration_since(origin + Duration::from_nanos(header.due_ns)));
         }
         let (latency_ms, publish_latency_ms) = (latency.summary(), stats.latency.summary());

@@ -1,26 +1,15 @@
 //! What all benchmarks share: a cluster, a client, a fresh topic, and the final audit.
 
-use std::path::Path;
-
 use quorate_client::{Client, Reason, Retention};
 
 use super::report::Report;
+use super::target::Target;
 use crate::audit::{read_back, PartitionOffsets};
-use crate::cluster::{Cluster, ClusterAccess, ClusterView, LaunchOptions};
+use crate::cluster::{Cluster, ClusterAccess, ClusterView};
 use crate::measure::ms;
 use crate::measure::probe::{machine_limits, MachineLimits};
-use crate::measure::usage::UsageMeter;
 use crate::workload::LoadStats;
 use crate::Error;
-
-/// The cluster to measure.
-#[derive(Clone, Debug)]
-pub enum Target {
-    /// A running cluster.
-    Running(Box<ClusterAccess>),
-    /// A private cluster in a temporary directory, which is deleted afterwards.
-    Private(LaunchOptions),
-}
 
 /// Receives progress messages. They are not part of the result.
 pub type ProgressFn<'a> = &'a (dyn Fn(&str) + Sync);
@@ -40,21 +29,36 @@ pub(super) struct Harness {
 impl Harness {
     /// Starts or connects to the cluster, probes the machine, creates a topic and waits until it is healthy.
     pub(super) async fn prepare(target: Target, partitions: u32, progress: ProgressFn<'_>) -> Result<Self, Error> {
-        let (access, cluster) = match target {
-            Target::Running(access) => (*access, None),
+        // A node has no capacity for the default key window of a million keys in each of hundreds of partitions.
+        let keys = (partitions > 100).then(|| 100_000_000 / partitions);
+        Self::prepare_with(target, partitions, Retention { keys, ..Retention::default() }, progress).await
+    }
+
+    /// As [`Self::prepare`], for a topic with this retention.
+    pub(super) async fn prepare_with(
+        target: Target,
+        partitions: u32,
+        retention: Retention,
+        progress: ProgressFn<'_>,
+    ) -> Result<Self, Error> {
+        let (access, machine, cluster) = match &target {
+            Target::Running(running) => (running.access(), running.machine().await?, None),
             Target::Private(launch) => {
                 progress("starting a private cluster");
-                let started = tokio::task::spawn_blocking(move || Cluster::start_with(launch, "2s")).await;
+                let launch = launch.clone();
+                let started = tokio::task::spawn_blocking(move || Cluster::start_detached(launch, "2s")).await;
                 let cluster = started.map_err(|e| Error::new(format!("cannot start the cluster: {e}")))??;
-                (cluster.access()?, Some(cluster))
+                progress("measuring the machine's limits");
+                (cluster.access()?, machine_limits(&cluster.files().root).await?, Some(cluster))
             }
         };
-        progress("measuring the machine's limits");
-        let machine = machine_limits(cluster.as_ref().map_or(Path::new("."), |cluster| &cluster.files().root)).await?;
         let client = access.connect().await?;
         let run_id: u64 = rand::random();
         let topic = format!("bench-{run_id:016x}");
-        create_topic(&client, &topic, partitions).await?;
+        create_topic(&client, &topic, partitions, retention).await?;
+        if let Target::Running(running) = &target {
+            running.add_topic(&topic);
+        }
         let view = ClusterView::new(&client);
         for partition in 0..partitions {
             view.wait_healthy(&topic, partition).await?;
@@ -62,21 +66,22 @@ impl Harness {
         Ok(Self { client, view, access, topic, run_id, machine, _cluster: cluster })
     }
 
-    /// Starts to measure the resource usage of this process and of the cluster's processes on this host.
-    pub(super) async fn meter(&self) -> Result<UsageMeter, Error> {
-        Ok(UsageMeter::start(self.view.processes().await?))
-    }
-
     /// Reads the topic back from `from` with a new client, and adds the audit and the load's figures to `report`.
     pub(super) async fn audit(
         &self,
         from: &PartitionOffsets,
-        load: LoadStats,
+        mut load: LoadStats,
         report: &mut Report,
     ) -> Result<(), Error> {
-        let LoadStats { mut ledger, latency, timeline, failures, .. } = load;
         let reader = self.access.connect().await?;
-        let reached_end = read_back(&reader, &self.topic, from, &mut ledger).await?;
+        let reached_end = read_back(&reader, &self.topic, from, &mut load.ledger).await?;
+        self.conclude(load, reached_end, report);
+        Ok(())
+    }
+
+    /// Adds the audit and the figures of a load that has been read to `report`.
+    pub(super) fn conclude(&self, load: LoadStats, reached_end: bool, report: &mut Report) {
+        let LoadStats { ledger, latency, timeline, failures, .. } = load;
         let (audit, findings) = ledger.close(reached_end);
         report.audit.add(&audit);
         report.findings.extend(failures.into_iter().chain(findings));
@@ -86,18 +91,11 @@ impl Harness {
         report.longest_gap_ms = ms(timeline.longest_gap().length());
         report.timeline = timeline.seconds().to_vec();
         report.machine = self.machine;
-        Ok(())
     }
 }
 
-async fn create_topic(client: &Client, topic: &str, partitions: u32) -> Result<(), Error> {
-    // A node has no capacity for the default key window of a million keys in each of hundreds of partitions.
-    let keys = (partitions > 100).then(|| 100_000_000 / partitions);
-    match client
-        .admin()
-        .create_topic_with_retention(topic, partitions, Retention { keys, ..Retention::default() })
-        .await
-    {
+async fn create_topic(client: &Client, topic: &str, partitions: u32, retention: Retention) -> Result<(), Error> {
+    match client.admin().create_topic_with_retention(topic, partitions, retention).await {
         Err(refusal) if refusal.reason != Reason::AlreadyExists => {
             Err(Error::new(format!("cannot create topic {topic}: {refusal}")))
         }

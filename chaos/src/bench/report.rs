@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::ladder::LadderFigures;
+use super::live_group::GroupFigures;
+use super::soak::SoakFigures;
 use crate::audit::Audit;
 use crate::measure::probe::MachineLimits;
 use crate::measure::usage::{ThreadUsage, Usage, CLIENT};
@@ -18,14 +21,18 @@ const BUSIEST_THREADS: usize = 8;
 pub struct Report {
     /// Version of the JSON format.
     pub schema: &'static str,
-    /// `publish`, `steady`, `failover`, `catch-up` or `consume`.
+    /// The name of its subcommand, such as `steady`.
     pub benchmark: &'static str,
     /// The benchmark's parameters.
     pub settings: BTreeMap<&'static str, serde_json::Value>,
     /// The machine's limits, measured in the same run.
     pub machine: MachineLimits,
-    /// Records acknowledged per second, over the whole run.
+    /// Records acknowledged per second, after the warm-up.
     pub msgs_per_s: f64,
+    /// For a fixed rate: whether every record was acknowledged, the last one within 5 % of the duration (at least
+    /// 250 ms) after it was due.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sustained: Option<bool>,
     /// Payload acknowledged per second, in MB (10⁶ bytes).
     pub payload_mb_s: f64,
     /// Acknowledgement latency. In an open loop it counts from the time at which the record was due. For `catch-up`
@@ -61,6 +68,15 @@ pub struct Report {
     /// Set by `consume`.
     #[serde(flatten)]
     pub consume: Option<ConsumeFigures>,
+    /// Set by `ladder`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ladder: Option<LadderFigures>,
+    /// Set by `large` and `soak`, whose [`Self::audit`] is that of this group's deliveries.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<GroupFigures>,
+    /// Set by `soak`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub soak: Option<SoakFigures>,
     /// The first publish errors and audit findings.
     pub findings: Vec<String>,
     /// Counts for each second.
@@ -177,12 +193,19 @@ impl Report {
     #[must_use]
     pub fn is_clean(&self) -> bool {
         let consumed = |figures: &ConsumeFigures| figures.delivery_audit.is_clean() && figures.lag == 0;
-        self.audit.is_clean() && self.consume.as_ref().is_none_or(consumed)
+        self.audit.is_clean()
+            && self.consume.as_ref().is_none_or(consumed)
+            && self.group.as_ref().is_none_or(|group| group.lag == Some(0))
     }
 
     /// The main figures and the audit in one line.
     #[must_use]
     pub fn summary(&self) -> String {
+        format!("{}: {}", self.benchmark, self.outcome())
+    }
+
+    /// [`Self::summary`] without the benchmark's name.
+    pub(super) fn outcome(&self) -> String {
         let LatencyMs { p50, p99, p999, .. } = self.latency_ms;
         let figures = match (&self.failover, &self.catch_up, &self.consume) {
             (Some(FailoverFigures { repeats, gap_ms, .. }), ..) => {
@@ -194,13 +217,15 @@ impl Report {
             (.., Some(ConsumeFigures { consume_msgs_per_s, .. })) => {
                 format!("{consume_msgs_per_s:.0} msgs/s consumed, {:.0} msgs/s published", self.msgs_per_s)
             }
-            _ => format!("{:.0} msgs/s, p50 {p50} ms, p99 {p99} ms, p99.9 {p999} ms", self.msgs_per_s),
+            _ => self.ladder.as_ref().map(LadderFigures::conclusion).unwrap_or_else(|| {
+                let behind = if self.sustained == Some(false) { " (the rate was not sustained)" } else { "" };
+                format!("{:.0} msgs/s{behind}, p50 {p50} ms, p99 {p99} ms, p99.9 {p999} ms", self.msgs_per_s)
+            }),
         };
         let Audit { acknowledged, lost, duplicate, reordered, phantom, .. } = self.audit;
         format!(
-            "{}: {figures}; {acknowledged} acknowledged, {lost} lost, {duplicate} duplicate, {reordered} reordered, \
+            "{figures}; {acknowledged} acknowledged, {lost} lost, {duplicate} duplicate, {reordered} reordered, \
              {phantom} phantom: {}",
-            self.benchmark,
             if self.is_clean() { "clean" } else { "NOT CLEAN" }
         )
     }

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
@@ -60,6 +61,7 @@ pub struct Cluster {
     output: Arc<Mutex<String>>,
     parent_pipe: Option<ParentPipe>,
     restart_observers: &'static str,
+    own_process_group: bool,
     volumes: Vec<Arc<Volume>>,
     networks: Option<Networks>,
 }
@@ -79,6 +81,18 @@ impl Cluster {
     /// The cluster did not start.
     pub fn start_with(launch: impl Into<LaunchOptions>, restart_observers: &'static str) -> Result<Self, Error> {
         let mut cluster = Self::temporary(launch.into(), restart_observers)?;
+        cluster.restart()?;
+        Ok(cluster)
+    }
+
+    /// As [`Self::start_with`], in its own process group. The cluster then outlives a Ctrl-C in the terminal for as
+    /// long as this process does.
+    ///
+    /// # Errors
+    /// The cluster did not start.
+    pub fn start_detached(launch: LaunchOptions, restart_observers: &'static str) -> Result<Self, Error> {
+        let mut cluster = Self::temporary(launch, restart_observers)?;
+        cluster.own_process_group = true;
         cluster.restart()?;
         Ok(cluster)
     }
@@ -179,6 +193,7 @@ impl Cluster {
             output: Arc::default(),
             parent_pipe: None,
             restart_observers,
+            own_process_group: false,
             volumes: Vec::new(),
             networks: None,
         })
@@ -208,8 +223,11 @@ impl Cluster {
     pub fn restart(&mut self) -> Result<(), Error> {
         let parent_pipe = ParentPipe::new().map_err(|e| Error::new(format!("cannot create the parent pipe: {e}")))?;
         let (variable, value) = parent_pipe.environment();
-        let mut child = self
-            .dev_command()
+        let mut command = self.dev_command();
+        if self.own_process_group {
+            command.process_group(0);
+        }
+        let mut child = command
             .env(variable, value)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

@@ -92,6 +92,20 @@ impl ProcessId {
         String::from_utf8_lossy(&line).split_terminator('\0').map(str::to_owned).collect()
     }
 
+    /// Its resident memory in bytes. `None` if the process has exited.
+    #[must_use]
+    pub fn resident_bytes(self) -> Option<u64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.0)).ok()?;
+        let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?.trim().strip_suffix(" kB")?;
+        Some(kib.parse::<u64>().ok()? << 10)
+    }
+
+    /// The number of its open file descriptors. `None` if the process has exited, or belongs to another user.
+    #[must_use]
+    pub fn open_descriptors(self) -> Option<usize> {
+        Some(std::fs::read_dir(format!("/proc/{}/fd", self.0)).ok()?.count())
+    }
+
     /// Reads `/proc/<pid>/stat`.
     ///
     /// # Errors

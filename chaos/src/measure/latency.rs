@@ -38,6 +38,12 @@ impl Latency {
         self.0.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1));
     }
 
+    /// The number of measurements.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.0.len()
+    }
+
     /// Percentiles; all zero if nothing was recorded.
     #[must_use]
     pub fn summary(&self) -> LatencyMs {

@@ -1,5 +1,6 @@
 //! Reads a node's Prometheus endpoint.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -58,6 +59,21 @@ pub fn sample(page: &str, name: &str) -> Option<f64> {
         }
     }
     sum
+}
+
+/// A histogram's cumulative counts over all labels, by upper bound in microseconds. `+Inf` becomes `u64::MAX`.
+#[must_use]
+pub fn buckets(page: &str, name: &str) -> BTreeMap<u64, f64> {
+    let parse = |line: &str| {
+        let (_, rest) = line.strip_prefix(name)?.strip_prefix("_bucket{")?.split_once("le=\"")?;
+        let bound: f64 = rest.split_once('"')?.0.parse().ok()?;
+        Some(((bound * 1e6).round() as u64, rest.rsplit_once(' ')?.1.parse::<f64>().ok()?))
+    };
+    let mut buckets = BTreeMap::new();
+    for (bound, count) in page.lines().filter_map(parse) {
+        *buckets.entry(bound).or_default() += count;
+    }
+    buckets
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! Measurements of a load, of the cluster and of the machine.
 //!
 //! - `latency` and `timeline`: percentiles, counts per second and acknowledgement gaps, as the client sees them.
+//! - `pauses`: the periods in which records, or this process, waited too long.
+//! - `trend`: whether a quantity has levelled off.
 //! - [`metrics`]: scrapes a node's Prometheus endpoint.
 //! - [`slo`]: summarises the failovers that the observers recorded.
 //! - [`usage`]: CPU time and disk writes of processes.
@@ -8,10 +10,14 @@
 
 mod latency;
 pub mod metrics;
+mod pauses;
 pub mod probe;
 pub mod slo;
 mod timeline;
+mod trend;
 pub mod usage;
 
 pub use latency::{ms, Latency, LatencyMs, Percentiles};
+pub use pauses::{Pauses, StallProbe};
 pub use timeline::{Gap, GapTracker, Second, Timeline};
+pub use trend::{Growth, Trend};

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::source::{routes_of, RecordSource};
 use super::spec::LoadSpec;
 use crate::audit::{Ledger, RecordState, UNKNOWN_OFFSET};
-use crate::measure::{Latency, Timeline};
+use crate::measure::{Gap, Latency, Pauses, Timeline};
 use crate::Error;
 
 /// How often the generator retries while the producer's buffer is full.
@@ -26,8 +26,12 @@ const RETRY_INTERVAL: Duration = Duration::from_micros(200);
 pub struct LoadStats {
     /// The outcome of every record.
     pub ledger: Ledger,
-    /// Acknowledgement latency.
+    /// Acknowledgement latency after the warm-up.
     pub latency: Latency,
+    /// The highest such latency since this field was last reset.
+    pub worst_latency: Duration,
+    /// The periods after the warm-up in which records waited too long for their outcome.
+    pub pauses: Pauses,
     /// Counts per second, and gaps.
     pub timeline: Timeline,
     /// The first error messages.
@@ -59,21 +63,24 @@ pub struct Ack {
 #[derive(Clone, Debug)]
 pub struct LoadTracker {
     start: Instant,
+    warm_up: Duration,
     stats: Arc<Mutex<LoadStats>>,
 }
 
 impl LoadTracker {
-    fn new(run_id: u64) -> Self {
+    fn new(spec: &LoadSpec) -> Self {
         let stats = LoadStats {
-            ledger: Ledger::new(run_id),
+            ledger: Ledger::new(spec.run_id),
             latency: Latency::default(),
+            worst_latency: Duration::ZERO,
+            pauses: Pauses::default(),
             timeline: Timeline::default(),
             failures: Vec::new(),
             resent: 0,
             resent_after_release: 0,
             acks: None,
         };
-        Self { start: Instant::now(), stats: Arc::new(Mutex::new(stats)) }
+        Self { start: Instant::now(), warm_up: spec.warm_up, stats: Arc::new(Mutex::new(stats)) }
     }
 
     /// Locks the statistics.
@@ -106,12 +113,19 @@ impl LoadTracker {
     fn settle(&self, index: u64, due: Duration, outcome: Result<Receipt, SendError>) {
         let now = self.now();
         let mut stats = self.stats();
+        let (measured, wait) = (now >= self.warm_up, Gap { from: due, to: now });
+        if measured {
+            stats.pauses.record(wait);
+        }
         match outcome {
             Ok(receipt) => {
                 // A receipt without an offset proves only the commit, so the audit accepts any offset.
                 let offset = receipt.offset.map_or(UNKNOWN_OFFSET, |offset| offset.0);
                 stats.ledger.settle(index, RecordState::Acknowledged { partition: receipt.partition.0, offset });
-                stats.latency.record(now.saturating_sub(due));
+                if measured {
+                    stats.latency.record(wait.length());
+                    stats.worst_latency = stats.worst_latency.max(wait.length());
+                }
                 stats.timeline.acknowledged(now, receipt.partition.0, receipt.leader_epoch);
                 if let Some(acks) = &mut stats.acks {
                     let (partition, epoch) = (receipt.partition.0, receipt.leader_epoch.get());
@@ -150,6 +164,20 @@ async fn producer(client: &Client, spec: &LoadSpec) -> Result<Producer, Error> {
         .map_err(|refusal| Error::new(format!("cannot publish to {}: {refusal}", spec.topic)))
 }
 
+/// The producers of a load, distributed over the clients, each with the source of its records.
+async fn producers(clients: &[Client], spec: &LoadSpec) -> Result<Vec<(RecordSource, Producer)>, Error> {
+    if spec.keys == 0 {
+        return Err(Error::new("a load needs at least one key"));
+    }
+    let mut producers = Vec::new();
+    for (number, client) in (0..spec.producers).zip(clients.iter().cycle()) {
+        let producer = producer(client, spec).await?;
+        let routes = routes_of(client, &spec.topic);
+        producers.push((RecordSource::new(spec.clone(), number, routes.as_deref()), producer));
+    }
+    Ok(producers)
+}
+
 /// An open-loop load in progress.
 pub struct OpenLoop {
     /// Its clock and statistics.
@@ -161,34 +189,42 @@ pub struct OpenLoop {
 }
 
 impl OpenLoop {
-    /// Publishes `rate` records per second from one producer, until [`Self::stop`] or until `limit` records are sent.
+    /// Publishes `rate` records per second, until [`Self::stop`] or until `limit` records are sent.
     ///
     /// # Errors
     /// The producer cannot be created.
     pub async fn start(client: &Client, spec: LoadSpec, rate: f64, limit: Option<u64>) -> Result<Self, Error> {
-        if spec.producers != 1 || rate <= 0.0 || spec.keys == 0 {
-            return Err(Error::new(
-                "an open-loop load needs exactly one producer, at least one key and a rate above 0",
-            ));
+        Self::start_on(std::slice::from_ref(client), spec, rate, limit).await
+    }
+
+    /// As [`Self::start`], with the producers distributed over `clients`. They take turns, and share the rate.
+    ///
+    /// # Errors
+    /// A producer cannot be created.
+    pub async fn start_on(clients: &[Client], spec: LoadSpec, rate: f64, limit: Option<u64>) -> Result<Self, Error> {
+        let mut producers = producers(clients, &spec).await?;
+        if producers.is_empty() || rate <= 0.0 {
+            return Err(Error::new("an open-loop load needs at least one producer and a rate above 0"));
         }
-        let producer = producer(client, &spec).await?;
-        let (tracker, topic) = (LoadTracker::new(spec.run_id), spec.topic.clone());
+        let tracker = LoadTracker::new(&spec);
         let stop = Arc::new(AtomicBool::new(false));
         // Bounded by the producer's own limit of records in flight.
         let (in_flight_tx, in_flight_rx) = mpsc::unbounded_channel();
         let limit = limit.unwrap_or(u64::MAX);
         let pacer = Generator { tracker: tracker.clone(), stop: stop.clone(), rate, limit };
-        let source = RecordSource::new(spec, 0, routes_of(client, &topic).as_deref());
         let runtime = tokio::runtime::Handle::current();
         let generator = std::thread::Builder::new()
             .name("load".to_owned())
             .spawn(move || {
                 let _runtime = runtime.enter();
-                pacer.generate(source, &producer, &in_flight_tx);
+                pacer.generate(&mut producers, &in_flight_tx);
                 // Wait for every outcome, because dropping the producer would abandon the records in flight.
-                runtime.block_on(async { producer.flush(OUTCOME_TIMEOUT).await });
-                let mut shared = pacer.tracker.stats();
-                (shared.resent, shared.resent_after_release) = (producer.retries(), producer.retries_after_handoff());
+                for (_, producer) in &producers {
+                    runtime.block_on(async { producer.flush(OUTCOME_TIMEOUT).await });
+                    let mut shared = pacer.tracker.stats();
+                    shared.resent += producer.retries();
+                    shared.resent_after_release += producer.retries_after_handoff();
+                }
             })
             .map_err(|e| Error::new(format!("cannot start the generator: {e}")))?;
         let (done_tx, done) = tokio::sync::watch::channel(false);
@@ -207,12 +243,17 @@ impl OpenLoop {
         let _ = self.done.wait_for(|done| *done).await;
     }
 
+    /// Stops publishing. The records in flight still get their outcomes.
+    pub fn request_stop(&self) {
+        self.stop.store(true, Ordering::Relaxed);
+    }
+
     /// Stops publishing, and waits for every outcome.
     ///
     /// # Errors
     /// The generator panicked.
     pub async fn stop(self) -> Result<LoadStats, Error> {
-        self.stop.store(true, Ordering::Relaxed);
+        self.request_stop();
         self.wait().await
     }
 
@@ -257,8 +298,8 @@ impl Generator {
         Duration::from_secs_f64(number as f64 / self.rate)
     }
 
-    fn generate(&self, mut source: RecordSource, producer: &Producer, in_flight_tx: &mpsc::UnboundedSender<InFlight>) {
-        for number in 0..self.limit {
+    fn generate(&self, producers: &mut [(RecordSource, Producer)], in_flight_tx: &mpsc::UnboundedSender<InFlight>) {
+        for (number, turn) in (0..self.limit).zip((0..producers.len()).cycle()) {
             // A generator that is behind never waits, so it must check for a stop request here too.
             if self.stop.load(Ordering::Relaxed) {
                 return;
@@ -270,6 +311,7 @@ impl Generator {
                 }
                 std::thread::sleep(ahead.min(Duration::from_millis(5)));
             }
+            let (source, producer) = &mut producers[turn];
             let (index, record) = source.next_record(due);
             self.tracker.sent(index);
             if !self.admit(index, due, record, producer, in_flight_tx) {
@@ -336,15 +378,10 @@ pub async fn closed_loop(
     in_flight: usize,
     duration: Duration,
 ) -> Result<ClosedLoopResult, Error> {
-    let mut producers = Vec::new();
-    for client in clients.iter().cycle().take(spec.producers as usize) {
-        producers.push(producer(client, &spec).await?);
-    }
-    let routes = clients.first().and_then(|client| routes_of(client, &spec.topic));
-    let (tracker, topic) = (LoadTracker::new(spec.run_id), routes);
+    let producers = producers(clients, &spec).await?;
+    let tracker = LoadTracker::new(&spec);
     let mut tasks = Vec::new();
-    for (number, producer) in (0..).zip(producers) {
-        let source = RecordSource::new(spec.clone(), number, topic.as_deref());
+    for (source, producer) in producers {
         tasks.push(tokio::spawn(keep_in_flight(tracker.clone(), source, producer, in_flight, duration)));
     }
     for task in tasks {

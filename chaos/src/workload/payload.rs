@@ -6,6 +6,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 pub const MIN_SIZE: usize = 48;
 
 const MAGIC: u32 = 0x514C_4431; // "QLD1"
+/// Follows the last whole word of filler.
+const PADDING: u8 = 0x5A;
 
 /// Identifies a record of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,14 +38,10 @@ impl PayloadHeader {
         out.put_u64(self.key_sequence);
         out.put_u64(self.due_ns);
         out.put_u32(self.key);
-        out.put_u32(u32::try_from(size).unwrap_or(u32::MAX));
-        let mut filler = self.run ^ self.index.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        while out.len() + 8 <= size {
-            filler = mix(filler);
-            out.put_u64_le(filler);
-        }
-        while out.len() < size {
-            out.put_u8(0x5A);
+        out.put_u32(u32::try_from(size.max(MIN_SIZE)).unwrap_or(u32::MAX));
+        out.resize(size.max(MIN_SIZE), PADDING);
+        for (word, filler) in out[MIN_SIZE..].chunks_exact_mut(8).zip(self.filler()) {
+            word.copy_from_slice(&filler.to_le_bytes());
         }
         out.freeze()
     }
@@ -62,7 +60,16 @@ impl PayloadHeader {
             due_ns: be64(value, 32),
             key: be32(value, 40),
         };
-        (header.encode(value.len()) == value).then_some(header)
+        let words = value[MIN_SIZE..].chunks_exact(8);
+        let intact = be32(value, 44) as usize == value.len()
+            && words.remainder().iter().all(|byte| *byte == PADDING)
+            && words.zip(header.filler()).all(|(word, filler)| word == filler.to_le_bytes());
+        intact.then_some(header)
+    }
+
+    fn filler(&self) -> impl Iterator<Item = u64> {
+        let seed = self.run ^ self.index.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        std::iter::successors(Some(mix(seed)), |word| Some(mix(*word)))
     }
 }
 

@@ -15,7 +15,7 @@ use crate::load::{audit, start_load, until};
 
 fn inject(cluster: &Cluster, fault: Fault) -> Report {
     let settings = FailoverSettings::new(fault, 3);
-    let target = Target::Running(Box::new(cluster.access().expect("readable")));
+    let target = Target::running(cluster.access().expect("readable"));
     let reported = |text: &str| println!("{text}");
     let report = runtime().block_on(failover(target, &settings, &reported)).unwrap_or_else(|e| panic!("{e}"));
     println!("{}", report.summary());

@@ -26,7 +26,7 @@ fn handoffs_under_load_fail_and_resend_no_request() {
     let cluster = cluster();
     let settings = FailoverSettings::new(Fault::Handoff, 5);
     let reported = |text: &str| println!("{text}");
-    let run = failover(Target::Running(Box::new(cluster.access().expect("readable"))), &settings, &reported);
+    let run = failover(Target::running(cluster.access().expect("readable")), &settings, &reported);
     let report = runtime().block_on(run).unwrap_or_else(|e| panic!("{e}"));
     println!("{}", report.summary());
     assert!(report.audit.is_clean(), "{:?}\n{:?}", report.audit, report.findings);

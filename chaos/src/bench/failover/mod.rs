@@ -15,8 +15,9 @@ use readiness::Readiness;
 pub use settings::{FailoverSettings, Fault};
 use trial::{Sample, Trial};
 
-use super::harness::{Harness, ProgressFn, Target};
+use super::harness::{Harness, ProgressFn};
 use super::report::{FailoverFigures, Report};
+use super::target::Target;
 use crate::audit::end_offsets;
 use crate::measure::{ms, Percentiles};
 use crate::workload::{LoadSpec, LoadTracker, OpenLoop};

@@ -1,26 +1,26 @@
 //! `quorate bench`: figures on standard output, progress on standard error.
 
 pub mod args;
+mod print;
 
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
 use quorate_chaos::bench::{
-    catch_up, consume, failover, publish, steady, CatchUpSettings, ConsumeFigures, ConsumeSettings, EndToEnd,
-    FailoverSettings, ProgressFn, PublishSettings, Report, SteadySettings, Target,
+    suite, Benchmark, CatchUpSettings, ConsumeSettings, FailoverSettings, FixedRate, ProgressFn, PublishSettings,
+    RunResult, SoakSettings, Target,
 };
-use quorate_chaos::cluster::{ClusterAccess, LaunchOptions, DEV_WAL_SIZE};
-use quorate_client::RetentionChange;
+use quorate_chaos::cluster::{LaunchOptions, DEV_WAL_SIZE};
 use quorate_host::space::raise_open_file_limit;
-use quorate_proto::limits::KEYS_MIN_FLOOR;
 
-use self::args::{BenchArgs, BenchCommand};
+use self::args::{BenchArgs, BenchCommand, RunArgs, SingleBenchmark};
 use crate::support::connect::{access, builder};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
-use crate::support::output::{plural, Output};
-use crate::support::signals::Signals;
+use crate::support::output::Output;
+use crate::support::signals::Interrupt;
 
 pub async fn run(args: BenchArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     // The processes of a private cluster inherit the limit.
@@ -34,7 +34,7 @@ pub async fn run(args: BenchArgs, global: &GlobalArgs, output: &Output) -> Resul
         return Err(CliError::usage("--secure applies only to a private cluster: add --private"));
     }
     let wal_size = wal_size.as_deref().unwrap_or(DEV_WAL_SIZE);
-    if matches!(command, BenchCommand::Failover { .. })
+    if matches!(command, BenchCommand::Single(SingleBenchmark::Failover { .. }))
         && !private
         && is_configured(global)?
         && !global.connection.is_explicit()
@@ -48,33 +48,68 @@ pub async fn run(args: BenchArgs, global: &GlobalArgs, output: &Output) -> Resul
     let bar = if output.is_interactive() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
     bar.enable_steady_tick(Duration::from_millis(200));
     let progress = |text: &str| if bar.is_hidden() { output.note(text) } else { bar.set_message(text.to_owned()) };
-    let mut signals = Signals::install()?;
-    // Dropping the benchmark resumes paused processes, and stops and deletes a private cluster.
-    let mut report = tokio::select! {
-        report = measure(command, target.clone(), &progress) => report?,
-        () = signals.recv() => return Err(CliError::error("interrupted: nothing was measured")),
+    let note = |text: &str| bar.suspend(|| output.note(text));
+    let interrupt = Interrupt::install("interrupted again: topics named bench-* may remain")?;
+    let runner = Runner { target: &target, progress: &progress, note: &note, bar: &bar, output, interrupt: &interrupt };
+    let result = match command {
+        BenchCommand::Single(command) => runner.run_one(&benchmark(command)).await,
+        BenchCommand::All { out, quick } => runner.run_all(&out, quick).await,
     };
     bar.finish_and_clear();
-    match target {
-        Target::Running(_) => report.set("cluster", "running"),
-        Target::Private(_) => {
-            report.set("cluster", "private");
-            report.set("wal_size", wal_size);
-            report.set("secure", secure);
+    // An error or an interruption may have left a topic behind.
+    target.clean_up(None, &note).await;
+    result.map(Into::into)
+}
+
+/// Runs benchmarks and prints their results. Dropping a benchmark resumes paused processes, and stops and deletes a
+/// private cluster.
+struct Runner<'a> {
+    target: &'a Target,
+    progress: ProgressFn<'a>,
+    note: ProgressFn<'a>,
+    bar: &'a ProgressBar,
+    output: &'a Output,
+    interrupt: &'a Interrupt,
+}
+
+impl Runner<'_> {
+    async fn run_one(&self, benchmark: &Benchmark) -> Result<Exit, CliError> {
+        let report = tokio::select! {
+            report = benchmark.run(self.target.clone(), self.interrupt.received(), self.progress) => report?,
+            // A soak ends by itself, with a report.
+            () = self.interrupt.received(), if !matches!(benchmark, Benchmark::Soak(_)) => return Err(interrupted()),
+        };
+        self.bar.finish_and_clear();
+        print::report(&report, self.output);
+        self.target.clean_up(Some(&report), self.note).await;
+        if report.audit.sent > 0 && report.audit.acknowledged == 0 {
+            return Err(CliError::error("no record was acknowledged: nothing was measured"));
+        }
+        Ok(if report.is_clean() { Exit::Ok } else { Exit::VerificationFailed })
+    }
+
+    async fn run_all(&self, directory: &Path, quick: bool) -> Result<Exit, CliError> {
+        std::fs::create_dir_all(directory)
+            .map_err(|e| CliError::error(format!("cannot create {}: {e}", directory.display())))?;
+        let suite = tokio::select! {
+            suite = suite(self.target, quick, self.progress, self.note) => suite,
+            () = self.interrupt.received() => return Err(interrupted()),
+        };
+        self.bar.finish_and_clear();
+        print::suite(&suite, self.output);
+        self.output.note(&format!("wrote {}", suite.write(directory)?.display()));
+        if suite.reports().any(|(_, report)| !report.is_clean()) {
+            return Ok(Exit::VerificationFailed);
+        }
+        match suite.runs.iter().find(|run| matches!(run.result, RunResult::Error(_))) {
+            Some(run) => Err(CliError::error(run.summary())),
+            None => Ok(Exit::Ok),
         }
     }
-    print_report(&report, output);
-    if report.audit.sent > 0 && report.audit.acknowledged == 0 {
-        return Err(CliError::error("no record was acknowledged: nothing was measured"));
-    }
-    if !report.is_clean() {
-        // The topic stays for investigation.
-        return Ok(Exit::VerificationFailed.into());
-    }
-    if let Target::Running(access) = target {
-        delete_topic(&access, &report, output).await;
-    }
-    Ok(Exit::Ok.into())
+}
+
+fn interrupted() -> CliError {
+    CliError::error("interrupted: nothing was measured")
 }
 
 /// Whether a flag, the environment or a profile names a cluster.
@@ -93,131 +128,62 @@ async fn target(
     if !private {
         let running = access(global)?;
         if is_configured(global)? {
-            return Ok(Target::Running(Box::new(running)));
+            return Ok(Target::running(running));
         }
         if builder(global)?.connect_timeout(Duration::from_millis(500)).build().await.is_ok() {
             output.note(&format!("using the running cluster at {}", running.profile.observers.join(",")));
-            return Ok(Target::Running(Box::new(running)));
+            return Ok(Target::running(running));
         }
     }
     let binary = std::env::current_exe().map_err(|e| CliError::error(format!("cannot locate this binary: {e}")))?;
     Ok(Target::Private(LaunchOptions { binary, wal_size: wal_size.to_owned(), secure }))
 }
 
-async fn measure(
-    command: BenchCommand,
-    target: Target,
-    progress: ProgressFn<'_>,
-) -> Result<Report, quorate_chaos::Error> {
-    match command {
-        BenchCommand::Publish { producers, in_flight, load } => {
-            let settings = PublishSettings {
-                producers,
-                in_flight: in_flight as usize,
-                size: load.size,
-                duration: load.seconds,
-                partitions: load.partitions,
-                idempotency_keys: !load.no_idempotency_keys,
-            };
-            publish(target, &settings, progress).await
-        }
-        BenchCommand::Steady { rate, load } => {
-            let settings = SteadySettings {
-                rate,
-                size: load.size,
-                duration: load.seconds,
-                partitions: load.partitions,
-                idempotency_keys: !load.no_idempotency_keys,
-            };
-            steady(target, &settings, progress).await
-        }
-        BenchCommand::Failover { fault, repeat, partitions, rate, size } => {
-            failover(target, &FailoverSettings { fault: fault.into(), repeat, partitions, rate, size }, progress).await
-        }
-        BenchCommand::CatchUp { backlog, rate, readers, size, seconds } => {
-            let settings = CatchUpSettings { backlog: backlog as u64, rate, readers, size, baseline: seconds };
-            catch_up(target, &settings, progress).await
-        }
-        BenchCommand::Consume { in_flight, rate, groups, size, seconds, partitions } => {
-            let settings =
-                ConsumeSettings { in_flight: in_flight as usize, rate, groups, size, duration: seconds, partitions };
-            consume(target, &settings, progress).await
-        }
-    }
-}
-
-/// Deletes the benchmark's topic from a cluster that keeps running.
-async fn delete_topic(access: &ClusterAccess, report: &Report, output: &Output) {
-    let Some(topic) = report.settings.get("topic").and_then(|topic| topic.as_str()) else { return };
-    let delete = async {
-        let admin = access.connect().await.map_err(|e| e.to_string())?.admin();
-        // A deleted topic keeps its reserved key capacity, so shrink that first. This is only an optimisation.
-        let _ = admin
-            .alter_topic(topic, RetentionChange { keys: Some(KEYS_MIN_FLOOR), ..RetentionChange::default() })
-            .await;
-        let plan = admin.delete_topic(topic, None).await.map_err(|e| e.to_string())?.plan;
-        admin.delete_topic(topic, Some(&plan)).await.map_err(|e| e.to_string())
+fn benchmark(command: SingleBenchmark) -> Benchmark {
+    let fixed_rate = |rate, producers, size, duration, partitions, run: RunArgs| FixedRate {
+        rate,
+        producers,
+        size,
+        warm_up: run.warm_up,
+        duration,
+        partitions,
+        idempotency_keys: !run.no_idempotency_keys,
     };
-    match delete.await {
-        Ok(_) => output.note(&format!("deleted {topic}; its records are purged in 72 h")),
-        Err(error) => output.note(&format!("cannot delete {topic}: {error}")),
+    match command {
+        SingleBenchmark::Publish { producers, in_flight, load } => Benchmark::Publish(PublishSettings {
+            producers,
+            in_flight: in_flight as usize,
+            size: load.size,
+            warm_up: load.run.warm_up,
+            duration: load.seconds,
+            partitions: load.partitions,
+            idempotency_keys: !load.run.no_idempotency_keys,
+        }),
+        SingleBenchmark::Steady { rate, load } => {
+            Benchmark::Steady(fixed_rate(rate, 1, load.size, load.seconds, load.partitions, load.run))
+        }
+        SingleBenchmark::Ladder { rates, size, seconds, partitions, run } => {
+            Benchmark::Ladder(fixed_rate(0.0, 1, size, seconds, partitions, run), rates)
+        }
+        SingleBenchmark::Producers { producers, rate, size, seconds, partitions, run } => {
+            Benchmark::Producers(fixed_rate(rate, producers, size, seconds, partitions, run))
+        }
+        SingleBenchmark::Large { producers, consumers, rate, size, seconds, partitions, run } => {
+            Benchmark::Large(fixed_rate(rate, producers, size, seconds, partitions, run), consumers)
+        }
+        SingleBenchmark::Soak { rate, size, duration, partitions, retention_bytes, run } => {
+            let load = fixed_rate(rate, 1, size, duration, partitions, run);
+            Benchmark::Soak(SoakSettings { load, retention_bytes: retention_bytes as u64 })
+        }
+        SingleBenchmark::Failover { fault, repeat, partitions, rate, size } => {
+            Benchmark::Failover(FailoverSettings { fault: fault.into(), repeat, partitions, rate, size })
+        }
+        SingleBenchmark::CatchUp { backlog, rate, readers, size, seconds: baseline, warm_up } => {
+            Benchmark::CatchUp(CatchUpSettings { backlog: backlog as u64, rate, readers, size, warm_up, baseline })
+        }
+        SingleBenchmark::Consume { in_flight, rate, groups, size, seconds: duration, partitions, warm_up } => {
+            let in_flight = in_flight as usize;
+            Benchmark::Consume(ConsumeSettings { in_flight, rate, groups, size, warm_up, duration, partitions })
+        }
     }
-}
-
-fn print_report(report: &Report, output: &Output) {
-    report.findings.iter().for_each(|finding| output.note(finding));
-    if output.json {
-        return output.json(report);
-    }
-    output.line(&report.summary());
-    report.consume.iter().for_each(|figures| print_consume_figures(figures, output));
-    let machine = &report.machine;
-    output.line(&format!(
-        "this machine: append+fdatasync {} µs, sequential write {} MB/s, loopback gRPC {} µs, {}",
-        machine.flush_us,
-        machine.write_mb_s,
-        machine.grpc_rtt_us,
-        plural(machine.cpus, "CPU")
-    ));
-    if let (Some(cpu), Some(written)) = (report.cpu_us_per_record, report.bytes_written_per_byte) {
-        output.line(&format!("cost: {cpu} µs CPU per record over all processes, {written} bytes written per byte"));
-    }
-    for (thread, cpu) in &report.cpu_us_by_thread {
-        output.line(&format!("    {thread:<24}{cpu:>10.1} µs"));
-    }
-    if let Some(switches) = report.context_switches_per_s {
-        output.line(&format!("cluster: {switches} context switches per second; its busiest threads, per record:"));
-    }
-    for busy in &report.busiest_threads {
-        let name = format!("{}/{}", busy.process, busy.thread);
-        output.line(&format!("    {name:<24}{:>10.2} µs", busy.cpu_us_per_record));
-    }
-    let Some(figures) = &report.failover else { return };
-    output.line(&format!("gaps (ms): {:?}", figures.gap_ms.all));
-    let pause = &figures.longest_pause_ms;
-    output.line(&format!("longest pause of any cause: p50 {} ms, max {} ms", pause.p50, pause.max));
-    output.line(&format!("records failed: {}, resent: {}", figures.failed, figures.resent));
-    if figures.resent_after_release > 0 {
-        output.line(&format!("    {} first sent after the old leader's release", figures.resent_after_release));
-    }
-    for (phase, median) in &figures.phases_ms {
-        output.line(&format!("    {:<24}{median:>10.2} ms (median)", phase.replace('_', " ")));
-    }
-}
-
-fn print_consume_figures(figures: &ConsumeFigures, output: &Output) {
-    for EndToEnd { groups, latency_ms: latency, publish_latency_ms: publish } in &figures.end_to_end {
-        output.line(&format!(
-            "end to end, {}: p50 {} ms, p99 {} ms (publish p99 {} ms)",
-            plural(*groups, "group"),
-            latency.p50,
-            latency.p99,
-            publish.p99
-        ));
-    }
-    let audit = &figures.delivery_audit;
-    output.line(&format!(
-        "deliveries: {}; {} missing, {} duplicate, {} reordered; lag {}",
-        audit.read, audit.lost, audit.duplicate, audit.reordered, figures.lag
-    ));
 }
