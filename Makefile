@@ -45,8 +45,8 @@ fix:             ## format and apply clippy's automatic fixes
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-bench:           ## measure this machine: throughput, latency, failover gaps, catch-up reads
-	@.ci/bench
+bench:           ## measure for ten minutes and write target/bench/index.html; BINARY=path uses an existing binary
+	@CARGO=$(CARGO) .ci/bench
 
 failovers:       ## check that abandoned records are resolved: 1 000 simulated failovers, 100 with real processes
 	@$(CARGO) run --quiet -p quorate-sim -- --failovers 1000 --short-timeout --seed $(or $(SEED),$$(date +%s))
