@@ -164,7 +164,7 @@ fn an_interrupted_soak_reports_a_pause_with_its_evidence() {
 #[ignore = "long: another benchmark"]
 fn a_soak_audits_the_records_that_retention_has_deleted() {
     let _exclusive = crate::exclusive();
-    let report = bench("soak --rate 200 --size 8KiB --retention-bytes 1MiB --duration 15s");
+    let report = bench("soak --rate 200 --size 8KiB --retention-bytes 1MiB --duration 35s");
     assert!(report["soak"]["deleted_records"].as_u64() > Some(0), "{report}");
     assert_eq!(report["audit"]["read"], report["audit"]["acknowledged"]);
 }
