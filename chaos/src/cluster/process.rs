@@ -92,6 +92,20 @@ impl ProcessId {
         String::from_utf8_lossy(&line).split_terminator('\0').map(str::to_owned).collect()
     }
 
+    /// Its resident memory in bytes. `None` if the process has exited.
+    #[must_use]
+    pub fn resident_bytes(self) -> Option<u64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.0)).ok()?;
+        let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?.trim().strip_suffix(" kB")?;
+        Some(kib.parse::<u64>().ok()? << 10)
+    }
+
+    /// The number of its open file descriptors. `None` if the process has exited, or belongs to another user.
+    #[must_use]
+    pub fn open_descriptors(self) -> Option<usize> {
+        Some(std::fs::read_dir(format!("/proc/{}/fd", self.0)).ok()?.count())
+    }
+
     /// Reads `/proc/<pid>/stat`.
     ///
     /// # Errors
@@ -153,18 +167,32 @@ pub fn cpu_of(pids: &[ProcessId]) -> Duration {
     pids.iter().filter_map(|pid| pid.stat().ok()).map(|stat| stat.cpu).sum()
 }
 
-/// CPU time of a process by thread name. Threads with the same name are summed. Empty if the process has exited.
+/// What one thread has used since it started.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ThreadStat {
+    /// The thread's name, which the kernel cuts to 15 bytes.
+    pub name: String,
+    /// CPU time, user and kernel, in steps of 10 ms.
+    pub cpu: Duration,
+    /// Voluntary and involuntary context switches.
+    pub context_switches: u64,
+}
+
+/// The threads of a process, by thread ID. Empty if the process has exited.
 #[must_use]
-pub fn cpu_by_thread(pid: ProcessId) -> BTreeMap<String, Duration> {
-    let mut threads = BTreeMap::new();
-    for entry in std::fs::read_dir(format!("/proc/{}/task", pid.0)).into_iter().flatten().flatten() {
-        let Ok(text) = std::fs::read_to_string(entry.path().join("stat")) else { continue };
-        let name = text.split_once('(').and_then(|(_, rest)| rest.rsplit_once(')')).map(|(name, _)| name.to_owned());
-        if let (Some(name), Some(stat)) = (name, parse_stat(&text)) {
-            *threads.entry(name).or_default() += stat.cpu;
-        }
-    }
-    threads
+pub fn threads(pid: ProcessId) -> BTreeMap<u32, ThreadStat> {
+    let read = |entry: std::fs::DirEntry| {
+        let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
+        let status = std::fs::read_to_string(entry.path().join("status")).ok()?;
+        let switches = status.lines().filter_map(|line| line.split_once("ctxt_switches:"));
+        let thread = ThreadStat {
+            name: stat.split_once('(')?.1.rsplit_once(')')?.0.to_owned(),
+            cpu: parse_stat(&stat)?.cpu,
+            context_switches: switches.filter_map(|(_, count)| count.trim().parse::<u64>().ok()).sum(),
+        };
+        Some((entry.file_name().to_str()?.parse().ok()?, thread))
+    };
+    std::fs::read_dir(format!("/proc/{}/task", pid.0)).into_iter().flatten().flatten().filter_map(read).collect()
 }
 
 #[cfg(test)]
@@ -184,7 +212,8 @@ mod tests {
     fn this_process_is_alive_and_has_a_parent() {
         let own = ProcessId::current();
         assert!(own.is_alive());
-        assert!(!cpu_by_thread(own).is_empty());
+        std::thread::sleep(Duration::from_millis(1));
+        assert!(threads(own).values().any(|thread| thread.context_switches > 0));
         assert!(descendants(own.stat().expect("own stat").parent).contains(&own));
     }
 
