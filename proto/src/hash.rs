@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use xxhash_rust::xxh3::{xxh3_128, xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, Xxh3Default};
 
 use crate::ids::{ProducerId, TopicId};
 
@@ -79,10 +79,12 @@ pub fn payload_hash(record_key: Option<&[u8]>, payload: &[u8]) -> PayloadHash {
     PayloadHash::cut(xxh3_64_with_seed(payload, record_key.map_or(0, xxh3_64)).into())
 }
 
-/// XXH3-128 of `bytes`, little-endian.
+/// XXH3-128 of the concatenated `parts`, little-endian.
 #[must_use]
-pub fn checksum_128(bytes: &[u8]) -> [u8; 16] {
-    xxh3_128(bytes).to_le_bytes()
+pub fn checksum_128(parts: &[&[u8]]) -> [u8; 16] {
+    let mut hasher = Xxh3Default::new();
+    parts.iter().for_each(|part| hasher.update(part));
+    hasher.digest128().to_le_bytes()
 }
 
 /// The first 16 bytes of the BLAKE3 hash, as a little-endian number.

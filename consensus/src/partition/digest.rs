@@ -5,21 +5,20 @@ use std::fmt;
 use bytes::Bytes;
 use quorate_proto::hash::checksum_128;
 
-/// For each stored batch, the BLAKE3 hash of the previous digest and the checksums of the prefix and the body. It
+/// For each stored batch, the BLAKE3 hash of the previous digest and the checksum of the prefix and the body. It
 /// therefore depends only on the log up to the high watermark. All zeros at offset 0.
 ///
-/// It detects damage and divergence. It is no proof against forgery, because the checksums are not cryptographic.
+/// It detects damage and divergence. It is no proof against forgery, because the checksum is not cryptographic.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest([u8; 32]);
 
 impl Digest {
-    /// The digest after one more stored batch.
+    /// The digest after one more stored batch. It does not matter where `prefix` ends and `body` begins.
     #[must_use]
     pub fn chain(self, prefix: &[u8], body: &[u8]) -> Self {
-        let mut block = [0; 64];
+        let mut block = [0; 48];
         block[..32].copy_from_slice(&self.0);
-        block[32..48].copy_from_slice(&checksum_128(prefix));
-        block[48..].copy_from_slice(&checksum_128(body));
+        block[32..].copy_from_slice(&checksum_128(&[prefix, body]));
         Self(*blake3::hash(&block).as_bytes())
     }
 
