@@ -326,9 +326,10 @@ impl Partition {
     }
 
     fn count_first(&mut self, cx: &mut Context, mut unacked: Unacked, may_start: bool) {
-        // Suspects are delivered one at a time, so that only the one that crashes the process uses up its attempts.
+        // Nothing else starts while a suspect is out, so that only a record that crashes the process uses up its
+        // attempts. That record may have fewer attempts than its neighbours, because its first ones were not counted.
         let is_suspect = unacked.attempts + 1 >= cx.config.max_deliveries.min(SUSPECT_ATTEMPT);
-        if may_start && !(is_suspect && cx.suspect.is_some()) {
+        if may_start && cx.suspect.is_none() {
             if is_suspect {
                 cx.suspect = Some((self.number(), unacked.record.offset));
             }

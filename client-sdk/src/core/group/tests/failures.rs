@@ -135,6 +135,20 @@ fn slow_records_beside_a_crashing_one_are_not_dead_lettered() {
 }
 
 #[test]
+fn a_suspect_is_not_delivered_beside_a_record_with_fewer_attempts() {
+    let mut rig = Rig::new(GroupConfig { max_deliveries: 3, ..config() }, &["ab"]);
+    for _ in 0..2 {
+        let _first = rig.take();
+        rig.pass(SECOND);
+        rig.crash();
+    }
+    let suspect = rig.take_all();
+    assert_eq!(offsets(&suspect), [0]);
+    rig.ack_all(suspect);
+    assert_eq!(offsets(&rig.take_all()), [1]);
+}
+
+#[test]
 fn deliveries_that_are_counted_first_do_not_wait_for_acknowledgements() {
     let mut rig = Rig::new(config(), &[&"a".repeat(100)]);
     for _ in 0..2 {
