@@ -138,6 +138,8 @@ def test_hostile_input_closes_only_its_own_connection():
     framed = lambda body: struct.pack(">I", len(body)) + body
     nodes = lambda: {node["name"]: node["pid"] for node in quorate_json("node", "list")[0]["nodes"]}
     pids = nodes()
+    # This takes seconds, and a node closes a new connection that stays silent.
+    bomb_frame = framed(bomb(topic))
     with Connection(address) as bystander:
         for attack in [
             b"GET / HTTP/1.1\r\n\r\n",
@@ -149,7 +151,7 @@ def test_hostile_input_closes_only_its_own_connection():
             framed(struct.pack(">hhihi", 3, 1, 7, -1, -2)),
             framed(struct.pack(">hhih", 3, 12, 7, -1) + b"\0\xff\xff\xff\xff\x0f"),
             framed(struct.pack(">hhih", 999, 0, 7, -1)),
-            framed(bomb(topic)),
+            bomb_frame,
         ]:
             with Connection(address) as attacker:
                 attacker.socket.sendall(attack)
