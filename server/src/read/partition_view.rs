@@ -262,15 +262,19 @@ fn size(batch: &StoredBatch) -> u64 {
 /// All hosted partitions, by name.
 #[derive(Debug, Default)]
 pub struct PartitionViews {
-    by_name: RwLock<BTreeMap<String, BTreeMap<u32, Arc<PartitionView>>>>,
+    by_name: RwLock<BTreeMap<String, BTreeMap<u32, Namesakes>>>,
 }
 
+/// The partitions with one topic name and number. A deleted topic and its successor may both be here for a while,
+/// because their shards learn of the change at different times. The newer one has the higher group ID.
+type Namesakes = BTreeMap<GroupId, Arc<PartitionView>>;
+
 impl PartitionViews {
-    /// Adds a partition. A re-created topic replaces the old one.
+    /// Adds a partition, in place of any other replica of its group.
     pub fn insert(&self, view: &Arc<PartitionView>) {
         let mut names = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
         let topic = names.entry(view.assignment.topic.clone()).or_default();
-        topic.insert(view.assignment.partition.get(), Arc::clone(view));
+        topic.entry(view.assignment.partition.get()).or_default().insert(view.assignment.group, Arc::clone(view));
     }
 
     /// Removes a partition, unless another replica has replaced this one.
@@ -278,7 +282,9 @@ impl PartitionViews {
         let mut names = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
         let Some(topic) = names.get_mut(&view.assignment.topic) else { return };
         let number = view.assignment.partition.get();
-        if topic.get(&number).is_some_and(|known| Arc::ptr_eq(known, view)) {
+        let Some(namesakes) = topic.get_mut(&number) else { return };
+        namesakes.retain(|_, known| !Arc::ptr_eq(known, view));
+        if namesakes.is_empty() {
             topic.remove(&number);
         }
     }
@@ -290,7 +296,7 @@ impl PartitionViews {
     pub fn find(&self, topic: &str, partition: u32) -> Result<Arc<PartitionView>, bool> {
         let names = self.by_name.read().unwrap_or_else(PoisonError::into_inner);
         let topic = names.get(topic).ok_or(false)?;
-        topic.get(&partition).cloned().ok_or(true)
+        topic.get(&partition).and_then(|namesakes| namesakes.values().next_back()).cloned().ok_or(true)
     }
 }
 
@@ -321,6 +327,23 @@ mod tests {
             consumer_groups: Vec::new(),
         };
         PartitionView::new(assignment, GroupId(7), Arc::clone(budget))
+    }
+
+    #[test]
+    fn a_deleted_topic_that_is_opened_late_does_not_hide_its_successor() {
+        let (views, budget, old) = (PartitionViews::default(), TailCacheBudget::new(0), Arc::new(view_of(0)));
+        let assignment = Assignment { group: GroupId(8), ..old.assignment.clone() };
+        let new = Arc::new(PartitionView::new(assignment, GroupId(8), budget));
+        let found = || views.find("default/t", 0).ok().map(|view| view.assignment.group.get());
+        views.insert(&new);
+        views.insert(&old);
+        assert_eq!(found(), Some(8));
+        views.remove(&old);
+        assert_eq!(found(), Some(8));
+        // The old topic is restored before the other shard has seen the deletion of the new one.
+        views.insert(&old);
+        views.remove(&new);
+        assert_eq!(found(), Some(7));
     }
 
     fn entry(base: u64, end: u64, bytes: usize) -> AppliedEntry {
