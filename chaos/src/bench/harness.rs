@@ -55,10 +55,11 @@ impl Harness {
         let client = access.connect().await?;
         let run_id: u64 = rand::random();
         let topic = format!("bench-{run_id:016x}");
-        create_topic(&client, &topic, partitions, retention).await?;
+        // This comes first, so that the topic is deleted even if its creation is interrupted.
         if let Target::Running(running) = &target {
             running.add_topic(&topic);
         }
+        create_topic(&client, &topic, partitions, retention).await?;
         let view = ClusterView::new(&client);
         for partition in 0..partitions {
             view.wait_healthy(&topic, partition).await?;

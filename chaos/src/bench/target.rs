@@ -54,7 +54,8 @@ impl Target {
                 continue;
             }
             match async { delete_topic(&cluster.access.connect().await?.admin(), &topic).await }.await {
-                Ok(()) => note(&format!("deleted {topic}; its records are purged in 72 h")),
+                Ok(false) => {}
+                Ok(true) => note(&format!("deleted {topic}; its records are purged in 72 h")),
                 Err(error) => note(&format!("cannot delete {topic}: {error}")),
             }
         }
@@ -85,8 +86,11 @@ impl RunningCluster {
     }
 }
 
-/// The names of a benchmark's groups contain that of its topic.
-async fn delete_topic(admin: &Admin, topic: &str) -> Result<(), Error> {
+/// The names of a benchmark's groups contain that of its topic. Returns false if the topic was never created.
+async fn delete_topic(admin: &Admin, topic: &str) -> Result<bool, Error> {
+    if admin.describe_topic(topic).await.is_err_and(|refusal| refusal.reason == quorate_client::Reason::UnknownTopic) {
+        return Ok(false);
+    }
     // A principal that only publishes may not list groups, and has created none.
     for summary in admin.list_groups().await.unwrap_or_default() {
         if summary.name.contains(topic) {
@@ -97,5 +101,5 @@ async fn delete_topic(admin: &Admin, topic: &str) -> Result<(), Error> {
     let _ = admin.alter_topic(topic, RetentionChange { keys: Some(KEYS_MIN_FLOOR), ..Default::default() }).await;
     let plan = admin.delete_topic(topic, None).await?.plan;
     admin.delete_topic(topic, Some(&plan)).await?;
-    Ok(())
+    Ok(true)
 }
