@@ -121,7 +121,7 @@ impl<P: Policy> Cores<P> {
     }
 
     pub fn all_logs_trusted(&self, now: BootTime) -> bool {
-        self.0.iter().any(|core| core.groups().next().is_some()) && self.0.iter().all(|core| core.all_logs_trusted(now))
+        shards::LogTrust::holds_for_node(&self.0.iter().map(|core| core.log_trust(now)).collect::<Vec<_>>())
     }
 
     pub fn partition(&self, group: GroupId, now: BootTime) -> Option<PartitionStatus> {

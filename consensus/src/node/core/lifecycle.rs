@@ -43,6 +43,7 @@ impl<P: Policy> NodeCore<P> {
     }
 
     pub(super) fn on_assignments(&mut self, assignments: Assignments, now: BootTime, out: &mut Vec<NodeEffect>) {
+        self.replicas.count_assignments();
         if !self.sessions.accept_assignments(&assignments) {
             return;
         }

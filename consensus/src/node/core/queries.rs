@@ -9,6 +9,7 @@ use quorate_proto::time::BootTime;
 use super::NodeCore;
 use crate::node::config::NodeConfig;
 use crate::node::offsets::query::GroupLags;
+use crate::node::shards::LogTrust;
 use crate::node::status::{NodeStatus, PartitionStatus};
 use crate::partition::{Digest, Partition};
 use crate::policy::Policy;
@@ -28,11 +29,10 @@ impl<P: Policy> NodeCore<P> {
         self.sessions.feature_level()
     }
 
-    /// Whether every replica here is live and has caught up. A suspect WAL can be trusted again once that holds for all
-    /// shards, and the node has at least one replica (protocol B2).
+    /// This shard's part in the decision to trust a suspect WAL again (protocol B2).
     #[must_use]
-    pub fn all_logs_trusted(&self, now: BootTime) -> bool {
-        self.replicas.all_logs_trusted(now)
+    pub fn log_trust(&self, now: BootTime) -> LogTrust {
+        self.replicas.log_trust(now)
     }
 
     /// The state of this shard. [`NodeStatus::merge`] gives that of the node.

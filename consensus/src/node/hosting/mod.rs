@@ -18,6 +18,7 @@ use crate::node::limits::load::Usage;
 use crate::node::local::{InitialState, OpenOptions};
 use crate::node::partition_replica::PartitionReplica;
 use crate::node::refuse;
+use crate::node::shards::LogTrust;
 use crate::node::status::PartitionStatus;
 use crate::policy::Policy;
 use crate::replica::{bootstrap, empty_learner, Quarantine};
@@ -121,13 +122,15 @@ pub(crate) struct HostedReplicas<P: Policy> {
     retained: BTreeSet<(GroupId, ReplicaId)>,
     /// The number of replicas opened since the process started.
     opened: u64,
+    assignments_seen: u64,
     started: BootTime,
     rng: SplitMix,
 }
 
 impl<P: Policy> HostedReplicas<P> {
     pub(crate) fn new(seed: u64, started: BootTime) -> Self {
-        Self { replicas: BTreeMap::new(), retained: BTreeSet::new(), opened: 0, started, rng: SplitMix::new(seed) }
+        let rng = SplitMix::new(seed);
+        Self { replicas: BTreeMap::new(), retained: BTreeSet::new(), opened: 0, assignments_seen: 0, started, rng }
     }
 
     /// The number of replicas that share the node's limits; at least 1.
@@ -174,9 +177,18 @@ impl<P: Policy> HostedReplicas<P> {
 
     /// Whether every replica is live and has caught up (B2). A quarantined or retained replica may be the one that lost
     /// its tail, and it would vote if a later start trusted its log.
-    pub(crate) fn all_logs_trusted(&self, now: BootTime) -> bool {
+    pub(crate) fn log_trust(&self, now: BootTime) -> LogTrust {
         let caught_up = |hosted: &Hosted<P>| hosted.live().is_some_and(|p| !p.local().raft().report(now).suspect_log);
-        self.retained.is_empty() && self.replicas.values().all(caught_up)
+        LogTrust {
+            assignments_seen: self.assignments_seen,
+            has_replicas: !self.replicas.is_empty(),
+            all_caught_up: self.retained.is_empty() && self.replicas.values().all(caught_up),
+        }
+    }
+
+    /// Counts a message with assignments, whether it is accepted or not.
+    pub(crate) fn count_assignments(&mut self) {
+        self.assignments_seen += 1;
     }
 
     /// Compares an assignment with what is hosted. A quarantined replica adopts it here.

@@ -10,12 +10,15 @@
 //!
 //! - `routing`: which shards get an event.
 //! - `exchange`: the few figures that shards tell each other.
+//! - `trust`: when all shards have recovered from a suspect WAL.
 
 mod exchange;
 mod routing;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 pub(crate) use exchange::ShardExchange;
 pub use exchange::ShardSummary;
 pub use routing::{owner, split};
+pub use trust::LogTrust;

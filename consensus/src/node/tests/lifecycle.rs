@@ -339,7 +339,7 @@ fn damaged_records_quarantine_a_replica_and_a_damaged_wal_ends_leaderships() {
     cluster.event(1, NodeEvent::StorageDamaged { group: GROUP, reason: "a segment".into() });
     assert!(!cluster.serving(1));
     assert_eq!(cluster.nodes[&1].quarantined, ["a segment"]);
-    let trusts = |id: u64| cluster.nodes[&id].core.all_logs_trusted(cluster.now);
+    let trusts = |id: u64| cluster.nodes[&id].core.log_trust(cluster.now).all_caught_up;
     assert_eq!((trusts(1), trusts(2)), (false, true), "a quarantined replica has not caught up");
     assert_eq!(cluster.heartbeats(1).last().expect("a message to the observers").reports[0].role, Role::Quarantined);
     cluster.elect(2);

@@ -204,7 +204,10 @@ fn two_replicas_can_elect_right_after_an_in_place_replacement() {
 fn a_replica_is_reopened_if_its_in_place_replacement_is_abandoned() {
     let (mut cluster, _) = start_replacement(3);
     assert_eq!(cluster.report(3).replica, NEW);
-    assert!(!cluster.nodes[&3].core.all_logs_trusted(cluster.now), "the retained replica may have lost its tail");
+    assert!(
+        !cluster.nodes[&3].core.log_trust(cluster.now).all_caught_up,
+        "the retained replica may have lost its tail"
+    );
     let back = Assignments {
         version: DirectoryVersion(20),
         peers: Vec::new(),

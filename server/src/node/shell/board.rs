@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_consensus::node::shards::LogTrust;
 use quorate_consensus::node::NodeStatus;
 use quorate_proto::control::Shard;
 use quorate_proto::time::BootTime;
@@ -21,7 +22,7 @@ pub struct ShardStatus {
     // Updated once a second.
     pub sampled_at: BootTime,
     pub core: NodeStatus,
-    pub logs_trusted: bool,
+    pub log_trust: LogTrust,
     pub group_lag: LagSample,
 }
 
@@ -32,6 +33,11 @@ pub struct StatusBoard(Arc<[Mutex<ShardStatus>]>);
 impl StatusBoard {
     pub fn new(count: u32) -> Self {
         Self((0..count).map(|_| Mutex::default()).collect())
+    }
+
+    /// Whether a suspect WAL can be trusted again (protocol B2).
+    pub fn all_logs_trusted(&self) -> bool {
+        LogTrust::holds_for_node(&self.all().map(|shard| shard.log_trust).collect::<Vec<_>>())
     }
 
     pub fn of(&self, shard: Shard) -> MutexGuard<'_, ShardStatus> {

@@ -179,11 +179,10 @@ impl Shell {
         }
         self.replicas.refresh_metrics(&self.core, now);
         let group_lag = self.replicas.sample_group_lag(&self.core, now);
-        let (core, logs_trusted) = (self.core.status(now), self.core.all_logs_trusted(now));
+        let (core, log_trust) = (self.core.status(now), self.core.log_trust(now));
         {
             let mut status = self.board.of(self.shard());
-            (status.sampled_at, status.core, status.logs_trusted, status.group_lag) =
-                (now, core, logs_trusted, group_lag);
+            (status.sampled_at, status.core, status.log_trust, status.group_lag) = (now, core, log_trust, group_lag);
         }
         if let Some(process) = &mut self.process {
             process.sample_status(&self.wal, &self.replicas, now);

@@ -141,7 +141,7 @@ impl ProcessDuties {
         let (node, storage) = (self.board.node(), replicas.storage());
         self.group_lag.send_replace(self.board.all().flat_map(|shard| shard.group_lag.clone()).collect());
         self.metrics.refresh(&node, wal.queued_bytes(), storage.queued_bytes(), replicas.tail_cache_bytes());
-        if self.disk.wal_is_suspect() && node.replicas > 0 && self.board.all().all(|shard| shard.logs_trusted) {
+        if self.disk.wal_is_suspect() && self.board.all_logs_trusted() {
             self.disk.trust_wal().into_iter().for_each(|storage_id| storage.remove(storage_id));
         }
     }
