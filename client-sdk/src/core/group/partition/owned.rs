@@ -294,7 +294,17 @@ impl Partition {
                     }
                 },
             };
-            if !std::mem::take(&mut unacked.is_counted) {
+            // Nothing that may crash the process is delivered beside a suspect, so that only the guilty record uses up
+            // its attempts. It may have fewer than its neighbours, because its first ones were not counted.
+            if cx.suspect.is_some() && unacked.record.offset < self.count_first_below {
+                self.window.hold(cx, unacked, Wait::Nothing);
+                return None;
+            }
+            if std::mem::take(&mut unacked.is_counted) {
+                if unacked.attempts >= cx.config.max_deliveries.min(SUSPECT_ATTEMPT) {
+                    cx.suspect = Some((self.number(), unacked.record.offset));
+                }
+            } else {
                 if unacked.attempts >= cx.config.max_deliveries {
                     let reason = format!("delivered {} times without an acknowledgement", unacked.attempts);
                     self.fail(cx, unacked, DEAD_LETTER_DELAY, &reason, true);
@@ -326,13 +336,7 @@ impl Partition {
     }
 
     fn count_first(&mut self, cx: &mut Context, mut unacked: Unacked, may_start: bool) {
-        // Nothing else starts while a suspect is out, so that only a record that crashes the process uses up its
-        // attempts. That record may have fewer attempts than its neighbours, because its first ones were not counted.
-        let is_suspect = unacked.attempts + 1 >= cx.config.max_deliveries.min(SUSPECT_ATTEMPT);
-        if may_start && cx.suspect.is_none() {
-            if is_suspect {
-                cx.suspect = Some((self.number(), unacked.record.offset));
-            }
+        if may_start {
             unacked.attempts += 1;
             unacked.is_counted = true;
             self.commits.count_first(cx.now, unacked.record.offset, unacked.attempts);
