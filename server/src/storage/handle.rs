@@ -37,11 +37,11 @@ struct BufferedAppends {
 }
 
 /// Consecutive applied entries of one group.
+#[derive(Default)]
 pub(super) struct Append {
     pub entries: Vec<AppliedEntry>,
-    pub bytes: u64,
-    /// The group's bytes in the queue.
-    pub queued_bytes: Arc<AtomicU64>,
+    /// The bytes that each call has added to its counter.
+    pub charges: Vec<(u64, Arc<AtomicU64>)>,
 }
 
 pub(super) enum Command {
@@ -149,10 +149,9 @@ impl StorageHandle {
         let queue = self.queue(group);
         let mut buffered = queue.buffered();
         buffered.bytes += bytes;
-        let first = || Append { entries: Vec::new(), bytes: 0, queued_bytes: Arc::clone(queued_bytes) };
-        let append = buffered.groups.entry(group).or_insert_with(first);
+        let append = buffered.groups.entry(group).or_default();
         append.entries.extend(entries);
-        append.bytes += bytes;
+        append.charges.push((bytes, Arc::clone(queued_bytes)));
         if buffered.bytes >= MAX_BUFFERED_BYTES {
             drop(buffered);
             queue.send(None);

@@ -415,13 +415,15 @@ impl<F: Fn(StorageNotice)> Worker<F> {
                 };
                 let _ = reply.send(placed);
             }
-            Command::Append(group, Append { entries, bytes, queued_bytes: waiting }) => {
+            Command::Append(group, Append { entries, charges }) => {
                 self.retry_while_disk_full(|worker| worker.files(group)?.append(&entries))?;
                 drop(entries);
-                self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-                let remaining = waiting.fetch_sub(bytes, Ordering::Relaxed) - bytes;
-                if remaining + bytes > REPORTED_BACKLOG_BYTES {
-                    (self.notify)(StorageNotice::Backlog { group, bytes: remaining });
+                for (bytes, waiting) in charges {
+                    self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+                    let remaining = waiting.fetch_sub(bytes, Ordering::Relaxed) - bytes;
+                    if remaining + bytes > REPORTED_BACKLOG_BYTES {
+                        (self.notify)(StorageNotice::Backlog { group, bytes: remaining });
+                    }
                 }
             }
             Command::Checkpoint { group, index, term, state } => {
