@@ -304,6 +304,7 @@ fn a_failed_write_is_reported_and_stops_all_further_writes() {
     handle.append(GROUP, ten(), &waiting);
     handle.checkpoint(GROUP, LogIndex(15), Term(2), Bytes::new());
     assert!(matches!(next(&notices), StorageNotice::Failed(StorageError::Io { .. })));
+    handle.stop();
     thread.join().unwrap();
     assert!(notices.try_recv().is_err(), "no checkpoint after a failed write");
 }
