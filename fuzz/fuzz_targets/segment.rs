@@ -64,7 +64,7 @@ fn seeds() -> Vec<Vec<u8>> {
 /// The files that the storage writes for the sample entries.
 fn seed(segment_bytes: u64) -> Input {
     let (partitions, (partition, applied), (sender, notices)) = (scratch_dir(), samples::partition(), mpsc::channel());
-    let started = open(&partitions, segment_bytes).start(move |notice| drop(sender.send(notice)));
+    let started = open(&partitions, segment_bytes).start(1, move |notice| drop(sender.send(notice)));
     let (storage, thread) = started.expect("a thread can be started");
     storage.open(GROUP);
     storage.append(GROUP, applied, &Default::default());
@@ -96,7 +96,7 @@ fn run(input: &[u8]) {
     verify(&partitions, &checkpoint);
     let mut storage = open(&partitions, 1 << 20);
     if storage.recover(GROUP, Some(stored)).is_ok() {
-        let (storage, thread) = storage.start(drop).expect("a thread can be started");
+        let (storage, thread) = storage.start(1, drop).expect("a thread can be started");
         read(&storage, &checkpoint);
         storage.stop();
         thread.join().expect("the storage stops");
