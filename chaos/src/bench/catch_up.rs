@@ -19,7 +19,7 @@ use crate::Error;
 /// Records per second while the backlog is written: more than any cluster accepts.
 const FILL_RATE: f64 = 1e6;
 
-/// Parameters of [`catch_up()`].
+/// Parameters of the catch-up benchmark.
 #[derive(Clone, Debug)]
 pub struct CatchUpSettings {
     /// Payload bytes in the backlog.

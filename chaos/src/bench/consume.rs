@@ -27,7 +27,7 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const GROUP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
 
-/// Parameters of [`consume()`].
+/// Parameters of the consume benchmark.
 #[derive(Clone, Debug)]
 pub struct ConsumeSettings {
     /// Records that the producer keeps in flight while throughput is measured.

@@ -10,7 +10,7 @@ use crate::measure::usage::UsageMeter;
 use crate::workload::{closed_loop, LoadSpec};
 use crate::Error;
 
-/// Parameters of [`publish()`].
+/// Parameters of the publish benchmark.
 #[derive(Clone, Debug)]
 pub struct PublishSettings {
     /// Number of producers.

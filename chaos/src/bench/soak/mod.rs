@@ -36,7 +36,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of the observers' newest failover records that are searched.
 const FAILOVER_RECORDS_MAX: u32 = 1_000;
 
-/// Parameters of [`soak()`].
+/// Parameters of the soak.
 #[derive(Clone, Debug)]
 pub struct SoakSettings {
     /// The load.
