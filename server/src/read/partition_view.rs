@@ -262,12 +262,12 @@ fn size(batch: &StoredBatch) -> u64 {
 /// All hosted partitions, by name.
 #[derive(Debug, Default)]
 pub struct PartitionViews {
-    by_name: RwLock<BTreeMap<String, BTreeMap<u32, Namesakes>>>,
+    by_name: RwLock<BTreeMap<String, BTreeMap<u32, ViewsByGroup>>>,
 }
 
 /// The partitions with one topic name and number. A deleted topic and its successor may both be here for a while,
 /// because their shards learn of the change at different times. The newer one has the higher group ID.
-type Namesakes = BTreeMap<GroupId, Arc<PartitionView>>;
+type ViewsByGroup = BTreeMap<GroupId, Arc<PartitionView>>;
 
 impl PartitionViews {
     /// Adds a partition, in place of any other replica of its group.
@@ -282,9 +282,9 @@ impl PartitionViews {
         let mut names = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
         let Some(topic) = names.get_mut(&view.assignment.topic) else { return };
         let number = view.assignment.partition.get();
-        let Some(namesakes) = topic.get_mut(&number) else { return };
-        namesakes.retain(|_, known| !Arc::ptr_eq(known, view));
-        if namesakes.is_empty() {
+        let Some(by_group) = topic.get_mut(&number) else { return };
+        by_group.retain(|_, known| !Arc::ptr_eq(known, view));
+        if by_group.is_empty() {
             topic.remove(&number);
         }
     }
@@ -296,7 +296,7 @@ impl PartitionViews {
     pub fn find(&self, topic: &str, partition: u32) -> Result<Arc<PartitionView>, bool> {
         let names = self.by_name.read().unwrap_or_else(PoisonError::into_inner);
         let topic = names.get(topic).ok_or(false)?;
-        topic.get(&partition).and_then(|namesakes| namesakes.values().next_back()).cloned().ok_or(true)
+        topic.get(&partition).and_then(|by_group| by_group.values().next_back()).cloned().ok_or(true)
     }
 }
 
