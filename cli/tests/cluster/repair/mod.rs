@@ -245,7 +245,7 @@ fn a_snapshot_transfer_resumes_after_a_kill_and_can_be_cancelled() {
     until("the learner to receive data", || staged().filter(|bytes| *bytes > 100));
     until("the task's progress", || {
         let shown = quorate(&cluster, &["task", "show", &begun["task"].to_string()]).ok().text();
-        shown.contains(" MiB").then_some(())
+        (shown.contains(", copied ") && shown.contains(" MiB")).then_some(())
     });
     let pid = |cluster: &Cluster| {
         runtime().block_on(async {
