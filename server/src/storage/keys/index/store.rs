@@ -26,6 +26,8 @@ const SUMMARY_CHUNK_BYTES: usize = 4_096;
 /// Flush after this many bytes. Blocks lost in a crash are rebuilt, and every flush delays the WAL's flushes.
 const FLUSH_BYTES: u64 = 16 << 20;
 const CHECKSUM_LEN: usize = 4;
+/// The subfolder of sled's blob files.
+const BLOBS: &str = "blobs";
 
 pub(super) struct Store {
     dir: PathBuf,
@@ -34,6 +36,8 @@ pub(super) struct Store {
     /// `None` if nothing has been stored yet, or if the database cannot be opened.
     db: RwLock<Option<sled::Db>>,
     unflushed: AtomicU64,
+    /// The number of the newest of sled's blob files that has been flushed.
+    flushed_blob: AtomicU64,
 }
 
 fn key(kind: u8, group: GroupId, block: BlockId) -> [u8; 17] {
@@ -61,7 +65,13 @@ impl Store {
             tracing::warn!("the previous process panicked; rebuilding the key index");
             let _ = std::fs::remove_dir_all(dir);
         }
-        let store = Self { dir: dir.to_owned(), space_level, db: RwLock::new(None), unflushed: AtomicU64::new(0) };
+        let store = Self {
+            dir: dir.to_owned(),
+            space_level,
+            db: RwLock::new(None),
+            unflushed: AtomicU64::new(0),
+            flushed_blob: AtomicU64::new(0),
+        };
         if dir.exists() {
             store.connect();
         }
@@ -81,6 +91,7 @@ impl Store {
                     |error| tracing::warn!(%error, "cannot create the key index; reading keys from the key runs"),
                 )
                 .ok();
+            self.flushed_blob.store(self.blobs().max().unwrap_or(0), Ordering::Relaxed);
         }
     }
 
@@ -124,6 +135,7 @@ impl Store {
         if self.unflushed.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64 >= FLUSH_BYTES {
             self.flush();
         }
+        self.flush_blobs();
         true
     }
 
@@ -162,6 +174,25 @@ impl Store {
             }
             Ok(())
         });
+        self.flush_blobs();
+    }
+
+    /// The files in which sled keeps large values. They are numbered in the order of their creation.
+    fn blobs(&self) -> impl Iterator<Item = u64> {
+        let files = std::fs::read_dir(self.dir.join(BLOBS)).into_iter().flatten().flatten();
+        files.filter_map(|file| file.file_name().to_str()?.parse().ok())
+    }
+
+    /// Flushes the new blob files one at a time. sled never flushes them, so the kernel would write tens of MiB at once,
+    /// and the WAL's flushes would wait behind that.
+    fn flush_blobs(&self) {
+        let flushed = self.flushed_blob.load(Ordering::Relaxed);
+        for number in self.blobs().filter(|number| *number > flushed) {
+            // sled may have deleted the file meanwhile. A page that is lost fails its checksum, and is rebuilt.
+            let _ =
+                std::fs::File::open(self.dir.join(BLOBS).join(number.to_string())).and_then(|file| file.sync_data());
+            self.flushed_blob.fetch_max(number, Ordering::Relaxed);
+        }
     }
 
     /// Lists every block of which any part may be stored.
