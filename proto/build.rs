@@ -18,6 +18,7 @@ const FILES: &[&str] = &[
     "quorate/internal/v1/peer.proto",
     "quorate/internal/v1/session.proto",
     "quorate/internal/v1/state.proto",
+    "quorate/internal/v1/tiering.proto",
 ];
 
 /// Messages that hold a secret. `src/access/wire.rs` gives them a `Debug` that omits it.

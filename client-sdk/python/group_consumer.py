@@ -19,7 +19,8 @@ from quorate.v1 import log_pb2, log_pb2_grpc, offsets_pb2, offsets_pb2_grpc
 
 Log, Offsets = log_pb2_grpc.LogStub, offsets_pb2_grpc.OffsetsStub
 # A new topic can reach the client before its leader, so UNKNOWN_TOPIC is temporary while the routes list the topic.
-TEMPORARY = {"NOT_LEADER", "NO_LEADER", "FENCED", "HANDOFF", "BUSY", "DEGRADED", "DEADLINE", "UNKNOWN_TOPIC"}
+TEMPORARY = {"NOT_LEADER", "NO_LEADER", "FENCED", "HANDOFF", "BUSY", "DEGRADED", "DEADLINE", "UNKNOWN_TOPIC",
+             "OBJECT_STORE_UNAVAILABLE"}
 REJOIN = {"NOT_LEADER", "NO_LEADER", "BUSY", "STALE_MEMBER"}
 KEEP_ALIVE = [("grpc.keepalive_time_ms", 1000), ("grpc.http2.ping_timeout_ms", 2000)]
 CALL_SECONDS = 60

@@ -105,6 +105,10 @@ pub enum Rule {
     OffsetsAckGaps,
     /// G3: a claim is not applied before the reset that its grant names.
     ResetBeforeClaim,
+    /// T3: a replica deletes its copy of a record only after the log has recorded the upload.
+    UploadBeforeLocalTrim,
+    /// T4: a sweep spares the objects of later jobs, which a newer leader may have committed.
+    SweepSparesNewer,
 }
 
 /// Decides which rules are enforced. [`Production`] enforces all of them.

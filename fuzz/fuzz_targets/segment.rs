@@ -151,7 +151,7 @@ fn read(storage: &StorageHandle, checkpoint: &Checkpoint) {
         }
     }
     let _ = storage.key_runs(GROUP, (LogIndex(1), checkpoint.log_index()));
-    storage.survey(GROUP, Offset(1));
+    storage.survey(GROUP, Offset(1), Offset(1));
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime can be built");
     let _ = runtime.block_on(storage.offset_of_last(GROUP, 500));
     let _ = runtime.block_on(storage.offset_at(GROUP, LogTime(samples::NOW.0 + 1)));

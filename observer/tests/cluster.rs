@@ -127,6 +127,7 @@ async fn leader(configs: &[ObserverConfig]) -> SocketAddr {
 
 async fn create(address: SocketAddr, partitions: u32) -> Result<v1::TopicDescription, Refusal> {
     let request = CreateTopicRequest {
+        recovery: None,
         topic: "orders".to_owned(),
         partitions,
         operation_id: vec![7; 16].into(),

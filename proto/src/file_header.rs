@@ -20,17 +20,20 @@ pub enum FileKind {
     Identity,
     /// Sparse index of a segment.
     SegmentIndex,
+    /// A manifest or a page in the object store.
+    BucketMetadata,
 }
 
 impl FileKind {
     /// All kinds.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Segment,
         Self::KeyRun,
         Self::PartitionSnapshot,
         Self::DirectorySnapshot,
         Self::Identity,
         Self::SegmentIndex,
+        Self::BucketMetadata,
     ];
 
     /// The first eight bytes of such a file.
@@ -43,6 +46,7 @@ impl FileKind {
             Self::DirectorySnapshot => *b"QRTDIRS\n",
             Self::Identity => *b"QRTIDEN\n",
             Self::SegmentIndex => *b"QRTINDX\n",
+            Self::BucketMetadata => *b"QRTMETA\n",
         }
     }
 
@@ -68,6 +72,7 @@ impl std::fmt::Display for FileKind {
             Self::DirectorySnapshot => "directory snapshot",
             Self::Identity => "identity file",
             Self::SegmentIndex => "segment index",
+            Self::BucketMetadata => "manifest or page",
         })
     }
 }

@@ -9,6 +9,7 @@
 //! - [`groups`]: names, limits and offset sets of consumer groups.
 //! - [`access`]: principals, rights and the access policy.
 //! - [`audit`]: the hash chains of the audit log.
+//! - [`tiering`]: the names of the objects of tiered storage.
 //! - [`produced_record`]: a producer's latest record.
 //!
 //! `docs/reference/formats.md` specifies the binary formats.
@@ -35,6 +36,7 @@ pub mod settings;
 pub mod slot;
 #[cfg(feature = "grpc")]
 pub mod status;
+pub mod tiering;
 pub mod time;
 pub mod varint;
 

@@ -39,6 +39,7 @@ pub fn code(reason: Reason) -> Code {
         | Reason::Fenced
         | Reason::Handoff
         | Reason::Degraded
+        | Reason::ObjectStoreUnavailable
         | Reason::Unreachable => Code::Unavailable,
         Reason::Busy | Reason::Quota | Reason::StorageFull | Reason::LimitExceeded => Code::ResourceExhausted,
         Reason::TooLarge | Reason::BadBatch | Reason::InvalidArgument | Reason::WrongPartition => Code::InvalidArgument,

@@ -38,7 +38,7 @@ fn every_page_belongs_to_a_reason() {
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
         assert!(name == "README" || Reason::from_str_name(&name).is_some(), "{name} is not a reason");
     }
-    assert_eq!(all().count(), 38, "new reasons go at the end, without a gap");
+    assert_eq!(all().count(), 39, "new reasons go at the end, without a gap");
 }
 
 #[test]

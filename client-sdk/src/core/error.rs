@@ -78,6 +78,7 @@ impl<U: AsRef<Refusal>> SendError<U> {
                     | Reason::Handoff
                     | Reason::Busy
                     | Reason::Degraded
+                    | Reason::ObjectStoreUnavailable
                     | Reason::Quota
                     | Reason::StorageFull
                     | Reason::Deadline

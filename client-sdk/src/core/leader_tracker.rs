@@ -38,6 +38,7 @@ impl RetryClass {
             Reason::Fenced
             | Reason::Busy
             | Reason::Degraded
+            | Reason::ObjectStoreUnavailable
             | Reason::Quota
             | Reason::StorageFull
             | Reason::Lagging

@@ -1,14 +1,14 @@
 //! Applies commands deterministically: the result depends only on the command and the state.
 
 use quorate_proto::audit::RESULT_OK;
-use quorate_proto::control::{Hello, LockProof, Permit, Retention};
+use quorate_proto::control::{Hello, LockProof, Permit};
 use quorate_proto::entry::FIRST_LEVEL;
+use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{
     ClusterId, FeatureLevel, GroupId, Incarnation, LogIndex, NodeId, OperationId, PartitionNo, PermitEpoch, ReplicaId,
     TaskId, Term, TopicId,
 };
 use quorate_proto::refusal::Refusal;
-use quorate_proto::slot::Partitioner;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover, Reason};
 
@@ -105,8 +105,11 @@ impl Directory {
         let result = match kind {
             CommandKind::Bootstrap(cluster) => self.bootstrap(cluster, at),
             CommandKind::Register(hello) => self.register::<P>(*hello),
-            CommandKind::CreateTopic { name, topic, partitions, retention, partitioner } => {
-                self.create_topic(at, operation, (name, topic), &partitions, retention, partitioner)
+            CommandKind::CreateTopic { name, topic, partitions, retention, partitioner, recovered_groups } => {
+                let (groups, recovered) = (Vec::new(), recovered_groups.is_some());
+                let topic =
+                    Topic { id: topic, name, groups, created: at, retention, partitioner, recovered, deleted: None };
+                self.create_topic(operation, topic, &partitions, &recovered_groups.unwrap_or_default())
             }
             CommandKind::Topic(command) => self.topic_command(at, operation, command, &mut record.effect),
             CommandKind::ConsumerGroup(command) => self.group_command::<P>(operation, command, &mut record),
@@ -278,13 +281,12 @@ impl Directory {
 
     fn create_topic(
         &mut self,
-        at: LogTime,
         operation: OperationId,
-        (name, id): (String, TopicId),
+        mut topic: Topic,
         partitions: &[Placement],
-        retention: Retention,
-        partitioner: Partitioner,
+        consumer_groups: &[GroupName],
     ) -> ApplyResult {
+        let (name, id) = (topic.name.clone(), topic.id);
         if let Some(known) = self.topic_by_name(&name) {
             if self.has_applied_operation(operation) {
                 return Ok(Applied::TopicCreated(known.id));
@@ -302,7 +304,8 @@ impl Directory {
             return Err(Refusal::new(Reason::InvalidArgument, what, format!("topic {name}"), action));
         }
         self.check_placements(&name, id, partitions)?;
-        let mut groups = Vec::with_capacity(partitions.len());
+        topic.groups = (self.next_group.get()..).take(partitions.len()).map(GroupId).collect();
+        self.consumer_groups.subscribe_all(consumer_groups, &topic)?;
         for (number, nodes) in (0u32..).zip(partitions) {
             let group = self.next_group;
             self.next_group = group.next();
@@ -311,11 +314,10 @@ impl Directory {
                 self.next_replica = replica.next();
                 (replica, node)
             });
-            groups.push(group);
             self.partitions.insert(group, new_partition(group, id, PartitionNo(number), replicas.to_vec()));
         }
-        self.topic_ids.insert(name.clone(), id);
-        self.topics.insert(id, Topic { id, name, groups, created: at, retention, partitioner, deleted: None });
+        self.topic_ids.insert(name, id);
+        self.topics.insert(id, topic);
         self.operations.insert(operation);
         self.bump_topology();
         Ok(Applied::TopicCreated(id))
@@ -329,7 +331,7 @@ impl Directory {
             let what = format!("the partition count is {count}, but must be from 1 to {MAX_PARTITIONS}");
             return refuse(Reason::InvalidArgument, what, "choose a count in that range");
         }
-        if id == TopicId::NONE || self.topics.contains_key(&id) {
+        if id == TopicId::NONE || self.topics.contains_key(&id) || self.purged_topics.contains(&id) {
             return refuse(
                 Reason::InvalidArgument,
                 "the topic ID is zero or already in use".to_owned(),

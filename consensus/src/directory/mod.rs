@@ -97,6 +97,8 @@ pub struct Directory {
     audit: AuditLog,
     /// The replicas of purged topics, with their nodes, oldest first.
     purged: VecDeque<(GroupId, ReplicaId, NodeId)>,
+    /// The purged topics, oldest first.
+    purged_topics: VecDeque<TopicId>,
     feature_level: FeatureLevel,
     consumer_groups: ConsumerGroups,
     scaling: Scaling,
@@ -126,6 +128,7 @@ impl Default for Directory {
             tasks: VecDeque::new(),
             audit: AuditLog::default(),
             purged: VecDeque::new(),
+            purged_topics: VecDeque::new(),
             feature_level: FIRST_LEVEL,
             consumer_groups: ConsumerGroups::default(),
             scaling: Scaling::default(),
@@ -323,6 +326,7 @@ impl Directory {
                 partition: p.number,
                 partition_count: topic.map_or(0, |t| t.groups.len() as u32),
                 partitioner: topic.map(|t| t.partitioner).unwrap_or_default(),
+                recovered: topic.is_some_and(|t| t.recovered),
                 members: p.all_replicas().collect(),
                 config_version: p.config_version,
                 change: p.change,

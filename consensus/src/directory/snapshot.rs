@@ -57,6 +57,7 @@ impl Directory {
             created_at_us: t.created.0,
             settings: Some(t.retention.into()),
             partitioner: t.partitioner.into(),
+            recovered: t.recovered,
             deleted_at_us: t.deleted.map_or(0, |deleted| deleted.at.0),
             deleted_left_ms: t.deleted.map_or(0, |deleted| millis(deleted.remaining)),
         };
@@ -86,6 +87,7 @@ impl Directory {
             tasks: self.tasks.iter().map(task_to_wire).collect(),
             audit: self.audit.records().cloned().collect(),
             operations: self.operations.iter().map(|o| Bytes::copy_from_slice(&o.to_bytes())).collect(),
+            purged_topics: self.purged_topics.iter().map(|id| Bytes::copy_from_slice(&id.to_bytes())).collect(),
             purged: self
                 .purged
                 .iter()
@@ -157,6 +159,9 @@ impl Directory {
         }
         let purged = |r: wire::PurgedRecord| (GroupId(r.group_id), ReplicaId(r.replica), NodeId(r.node));
         state.purged = raw.purged.into_iter().map(purged).collect();
+        for id in raw.purged_topics {
+            state.purged_topics.push_back(TopicId::from_slice(&id).ok_or_else(|| invalid_record("purged topic"))?);
+        }
         for record in raw.operations {
             state.operations.insert(OperationId::from_slice(&record).ok_or_else(|| invalid_record("operation id"))?);
         }
@@ -168,6 +173,7 @@ fn topic_from_wire(raw: wire::TopicRecord) -> Result<Topic, SnapshotDecodeError>
     let deleted = Deletion { at: LogTime(raw.deleted_at_us), remaining: Duration::from_millis(raw.deleted_left_ms) };
     Ok(Topic {
         partitioner: raw.partitioner(),
+        recovered: raw.recovered,
         id: TopicId::from_slice(&raw.topic_id).ok_or_else(|| invalid_record("topic id"))?,
         name: raw.name,
         groups: raw.groups.into_iter().map(GroupId).collect(),

@@ -18,6 +18,9 @@ use quorate_proto::time::LogTime;
 use super::apply::ApplyResult;
 use super::{Applied, Deletion, Directory, Topic, TopicCommand, MAX_PURGED_REPLICAS};
 
+/// The number of purged topics retained. If one is evicted during an outage of the object store, its objects stay.
+const MAX_PURGED_TOPICS: usize = 4_096;
+
 impl Directory {
     /// Topics that are deleted and can be restored.
     pub fn deleted_topics(&self) -> impl Iterator<Item = &Topic> {
@@ -48,6 +51,11 @@ impl Directory {
         }
         let what = format!("{} deleted topics had this name: {}, {}", others.len() + 1, first.id, others.join(", "));
         Err(refuse(Reason::InvalidArgument, what, "select one with `--id`; see `quorate topic list --deleted`"))
+    }
+
+    /// The purged topics, oldest first. The data nodes delete their objects (protocol T4).
+    pub fn purged_topics(&self) -> impl Iterator<Item = TopicId> + '_ {
+        self.purged_topics.iter().copied()
     }
 
     /// The node's replicas of purged topics.
@@ -114,6 +122,10 @@ impl Directory {
     fn purge(&mut self, at: LogTime, id: TopicId) {
         let Some(topic) = self.topics.remove(&id) else { return };
         self.consumer_groups.on_topic_purged(id);
+        if self.purged_topics.len() == MAX_PURGED_TOPICS {
+            self.purged_topics.pop_front();
+        }
+        self.purged_topics.push_back(id);
         let groups: BTreeSet<GroupId> = topic.groups.into_iter().collect();
         for partition in groups.iter().filter_map(|group| self.partitions.remove(group)) {
             let replicas = partition.all_replicas().chain(partition.retired.iter().copied());
@@ -136,6 +148,7 @@ fn describe_change(before: Retention, after: Retention) -> String {
             ("retain until consumed", kept.until_consumed.to_string()),
             ("minimum keys per partition", kept.key_window_limits().min.to_string()),
             ("trace history", kept.describe_trace_history()),
+            ("tiered storage", kept.describe_tiering()),
         ]
     };
     let mut effect = format!("records are kept {after}; before: {before}");

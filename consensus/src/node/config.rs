@@ -9,6 +9,7 @@ use quorate_proto::control::{Hello, Shard};
 use quorate_proto::ids::{GroupId, NodeId};
 use quorate_proto::limits::{IN_MEMORY_KEY_WINDOWS, KEYS_IN_MEMORY, NODE_KEYS_MAX};
 
+use crate::node::tiering::TieringLimits;
 use crate::partition::KeyBlock;
 use crate::replica::ObserverLoss;
 use crate::space::DiskThresholds;
@@ -113,6 +114,8 @@ pub struct NodeLimits {
     pub node_keys_max: u64,
     /// The thresholds of free disk space (B5).
     pub disk_thresholds: DiskThresholds,
+    /// The intervals and sizes of tiered storage.
+    pub tiering: TieringLimits,
 }
 
 impl Default for NodeLimits {
@@ -142,6 +145,7 @@ impl Default for NodeLimits {
             node_keys_in_memory: KEYS_IN_MEMORY * IN_MEMORY_KEY_WINDOWS,
             node_keys_max: NODE_KEYS_MAX,
             disk_thresholds: DiskThresholds::default(),
+            tiering: TieringLimits::default(),
         }
     }
 }

@@ -8,6 +8,7 @@ use quorate_proto::control::{Assignment, DiskSpace, PeerInfo, Role, SessionUp};
 use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Offset, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::settings::ClusterSettings;
+use quorate_proto::tiering::JobId;
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::{DescribeProducerResponse, Receipt};
 
@@ -15,7 +16,8 @@ use crate::effect::{Note, PersistWrite};
 use crate::envelope::{Envelope, TrafficClass};
 use crate::node::offsets::OffsetsReport;
 use crate::node::shards::ShardSummary;
-use crate::partition::{KeyLocation, KeyStatus, KeyTable, ProducerInfo};
+use crate::node::tiering::TieringJob;
+use crate::partition::{Digest, KeyLocation, KeyStatus, KeyTable, ProducerInfo, RemoteLog};
 use crate::space::BallastAction;
 
 pub use crate::partition::{AppliedEntry, StoredBatch};
@@ -44,6 +46,8 @@ pub struct View {
     pub leader: Option<NodeId>,
     /// The topic is deleted and hidden from clients. It can still be restored.
     pub deleted: bool,
+    /// The partition has not loaded its recovered history yet, and serves no clients (T5).
+    pub recovering: bool,
 }
 
 /// The leader's answer about an idempotency key (protocol I8).
@@ -223,9 +227,36 @@ pub enum NodeEffect {
         group: GroupId,
         /// First offset that may still be read.
         low_watermark: Offset,
+        /// First retained offset that is not in the object store.
+        upload_start: Offset,
     },
     /// Start a new segment, so that the active one can be deleted in time (W6).
     RollSegment(GroupId),
+    /// Run a job on the object store, then send `TieringJobFinished`, even if it failed or timed out.
+    TieringJob {
+        /// The group.
+        group: GroupId,
+        /// Identifies the job, and names the object that it writes.
+        id: JobId,
+        /// The job.
+        job: TieringJob,
+    },
+    /// Give readers the new remote log. It precedes the `Checkpoint` that lets storage delete segments (T3).
+    RemoteLog {
+        /// The group.
+        group: GroupId,
+        /// The uploaded objects.
+        log: RemoteLog,
+    },
+    /// The group has no segments, and its first one will continue a recovered history (T5).
+    StartSegmentsAt {
+        /// The group.
+        group: GroupId,
+        /// The offset of the next record.
+        offset: Offset,
+        /// The digest at that offset.
+        digest: Digest,
+    },
     /// Build a snapshot from the newest checkpoint, then send `SnapshotBuilt`.
     BuildSnapshot {
         /// The group.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_proto::control::SessionDown;
 use quorate_proto::entry::{BatchMeta, KeyToResolve};
 use quorate_proto::ids::{GroupId, LogIndex, NodeId, OperationId, PersistId, ProducerId, ReplicaId, Term, Ticket};
+use quorate_proto::tiering::JobId;
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{ConfState, Entry};
 
@@ -16,6 +17,7 @@ use crate::node::effect::KeyLookupId;
 use crate::node::offsets::OffsetsRequest;
 use crate::node::retention::segments::SegmentSurvey;
 use crate::node::shards::ShardSummary;
+use crate::node::tiering::JobResult;
 use crate::partition::{KeyBlock, KeyIndexResults};
 use crate::space::DiskSample;
 
@@ -225,6 +227,15 @@ pub enum NodeEvent {
         group: GroupId,
         /// Its segments on disk.
         survey: SegmentSurvey,
+    },
+    /// The result of a `TieringJob`.
+    TieringJobFinished {
+        /// The group.
+        group: GroupId,
+        /// The job's ID.
+        id: JobId,
+        /// Its outcome.
+        result: Box<JobResult>,
     },
     /// A group's stored records are damaged (B6). Its replica is quarantined.
     StorageDamaged {

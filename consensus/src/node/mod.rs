@@ -20,6 +20,7 @@
 //!     ├ read              linearizable reads
 //!     ├ apply             the apply queue, the key index, checkpoints and snapshots
 //!     ├ retention         expiry of records and idempotency keys
+//!     ├ tiering           uploads to the object store
 //!     ├ handoff           planned transfer of leadership
 //!     └ membership        replica changes
 //! ```
@@ -48,6 +49,7 @@ mod session;
 pub mod shards;
 mod status;
 pub mod stored;
+pub mod tiering;
 mod time;
 mod wal_health;
 
@@ -58,6 +60,7 @@ pub use event::NodeEvent;
 pub use hosting::initial_members;
 pub use offsets::query::GroupLags;
 pub use offsets::{OffsetsCall, OffsetsReport, OffsetsRequest, OffsetsResponse};
+pub use refuse::recovering as recovering_refusal;
 pub use status::{NodeCounters, NodeStatus, PartitionStatus};
 
 #[cfg(test)]

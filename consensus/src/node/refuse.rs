@@ -207,6 +207,14 @@ pub(crate) fn bad_batch(assignment: &Assignment, what: impl Into<String>) -> Ref
     )
 }
 
+/// The refusal of a partition that has not loaded its recovered history yet (T5).
+#[must_use]
+pub fn recovering(assignment: &Assignment) -> Refusal {
+    let what = "the partition is loading its recovered history from the object store";
+    let action = "retry after the delay; if this persists, see `quorate topic describe`";
+    Refusal::new(Reason::ObjectStoreUnavailable, what, subject(assignment), action).retry_after(DEFAULT_RETRY)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_proto::control::{Assignment, DiskSpace, ReplicaReport, Role};
 use quorate_proto::ids::{GroupId, LogIndex};
-use quorate_proto::time::BootTime;
+use quorate_proto::time::{BootTime, LogTime};
 
 /// The state of one replica.
 #[derive(Clone, Debug)]
@@ -31,6 +31,8 @@ pub struct PartitionStatus {
     pub keys_in_memory: usize,
     /// How far back the key window reaches, in log time; `None` if no key was ever forgotten.
     pub key_age: Option<Duration>,
+    /// The log's time now; zero if unknown.
+    pub log_time: LogTime,
 }
 
 impl PartitionStatus {
@@ -41,6 +43,7 @@ impl PartitionStatus {
             keys: 0,
             keys_in_memory: 0,
             key_age: None,
+            log_time: LogTime::ZERO,
             assignment: assignment.clone(),
             report,
             serve_until: BootTime::ZERO,

@@ -31,6 +31,7 @@ pub fn encode_assignment(assignment: &Assignment) -> Bytes {
         partition: assignment.partition.get(),
         partition_count: assignment.partition_count,
         partitioner: assignment.partitioner.into(),
+        recovered: assignment.recovered,
         members: assignment
             .members
             .iter()
@@ -55,6 +56,7 @@ pub fn decode_assignment(bytes: Bytes) -> Result<Assignment, BadAssignment> {
     let topic_id = TopicId::from_slice(&stored.topic_id).ok_or_else(|| BadAssignment("invalid topic ID".into()))?;
     Ok(Assignment {
         partitioner: stored.partitioner(),
+        recovered: stored.recovered,
         group: GroupId(stored.group_id),
         replica: ReplicaId(stored.replica),
         topic: stored.topic,
@@ -100,6 +102,7 @@ mod tests {
         let assignment = Assignment {
             partition_count: 1,
             partitioner: quorate_proto::slot::Partitioner::Murmur2,
+            recovered: true,
             group: GroupId(7),
             replica: ReplicaId(12),
             topic: "default/orders".into(),

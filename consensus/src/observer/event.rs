@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quorate_proto::access::PolicyChange;
 use quorate_proto::control::{ExitNotice, LastHeard, Retention, RetentionChange, SessionUp};
+use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{
     GroupId, LogIndex, NodeId, OperationId, PartitionNo, PersistId, TaskId, Term, Ticket, TopicId,
 };
@@ -46,6 +47,8 @@ pub enum AdminRequest {
         retention: Retention,
         /// How it maps keys to partitions.
         partitioner: Partitioner,
+        /// Set if the topic is recovered from the bucket: the consumer groups that have offsets in it (protocol T5).
+        recovered_groups: Option<Vec<GroupName>>,
     },
     /// Changes a topic's retention.
     AlterTopic {

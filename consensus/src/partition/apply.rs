@@ -3,13 +3,15 @@
 use quorate_proto::batch::{BatchView, Descriptor, Origin, StoredPrefix, Suppressed};
 use quorate_proto::entry::EntryView;
 use quorate_proto::ids::{LogIndex, Offset, ProducerId, Term};
+use quorate_proto::internal::tiering_entry::Change;
 use quorate_proto::key_run::{self, KeyItem};
+use quorate_proto::time::LogTime;
 
 use super::applied_entry::{AppliedEntry, StoredBatch};
 use super::key_window::{SpilledKeys, WindowKey};
 use super::outcome::{duplicate_receipt, push_outcome, refuse_batch, BatchResult, OutcomeRange, SuppressReason};
 use super::producers::SequenceCheck;
-use super::{Applied, ApplyError, BatchOutcome, Partition};
+use super::{Applied, ApplyError, BatchOutcome, Digest, Partition};
 use crate::policy::{Policy, Production, Rule};
 
 impl Partition {
@@ -50,16 +52,19 @@ impl Partition {
     ) -> Result<Applied, ApplyError> {
         self.expect_next(index)?;
         let offsets = entry.offsets().map_err(|error| ApplyError::Malformed { index, error })?;
+        let tiering = entry.tiering().map_err(|error| ApplyError::Malformed { index, error })?;
         self.applied = (index, term);
         self.feature_level = self.feature_level.max(entry.level());
         self.advance_time::<P>(entry);
         self.producers.expire(&self.expiry);
         if let Some(low) = entry.low_watermark() {
             self.low_watermark = self.low_watermark.max(low.min(self.next_offset));
+            self.remote.trim(self.low_watermark);
         }
         if let Some(keys_min) = entry.keys_min() {
             self.resize_key_window(keys_min);
         }
+        let recovered_to = tiering.and_then(|change| self.apply_tiering::<P>(change));
         let log = self.bounds();
         let mut applied = Applied {
             offsets_outcomes: offsets
@@ -69,6 +74,7 @@ impl Partition {
                 .collect(),
             outcomes: Vec::with_capacity(entry.batches().len()),
             key_outcomes: Vec::new(),
+            recovered_to,
             entry: AppliedEntry {
                 index,
                 term,
@@ -99,6 +105,30 @@ impl Partition {
         }
         self.keys.evict(&self.expiry, &limits);
         Ok(applied)
+    }
+
+    /// Returns the new high watermark if the change is a recovery, which only an unused partition accepts (T5).
+    fn apply_tiering<P: Policy>(&mut self, change: Change) -> Option<Offset> {
+        let mut recovered_to = None;
+        if let Change::Recover(manifest) = &change {
+            if self.remote.version() > 0 || self.next_offset > Offset::ZERO || !manifest.is_complete() {
+                return None;
+            }
+            (self.low_watermark, self.next_offset) = (Offset(manifest.low_watermark), Offset(manifest.end));
+            let last = manifest.extents.last();
+            self.digest = last.and_then(|last| Digest::from_slice(&last.digest)).unwrap_or_default();
+            self.offsets.recover(&manifest.groups, self.next_offset);
+            if self.next_offset > Offset::ZERO {
+                // The bucket has no key window and no producers, so their absence must not be taken for "never seen".
+                let newest = LogTime(last.map_or(manifest.written_at_us, |last| last.last_time_us));
+                self.log_time = self.log_time.max(newest);
+                self.keys.mark_evicted_through(newest);
+                self.producers.evicted_through = newest;
+            }
+            recovered_to = Some(self.next_offset);
+        }
+        self.remote.apply::<P>(change, self.bounds());
+        recovered_to
     }
 
     fn expect_next(&self, index: LogIndex) -> Result<(), ApplyError> {

@@ -51,6 +51,7 @@ impl Partition {
             expiry_base_us: self.expiry.restarted_at.0,
             untrusted_after_us: self.expiry.paused_at.0,
             offsets: Some(self.offsets.to_wire()),
+            remote: self.remote.to_wire(),
         }
     }
 
@@ -126,6 +127,7 @@ impl Partition {
             producers: restore_producers(state.producers, LogTime(state.producers_evicted_through_us))?,
             keys,
             offsets: OffsetStore::from_wire(state.offsets.unwrap_or_default()).ok_or_else(|| damaged("offsets"))?,
+            remote: state.remote.unwrap_or_default().into(),
         })
     }
 }

@@ -12,6 +12,7 @@
 //! | `key_lookup` | lookups in the on-disk key index, which precede `apply` |
 //! | `resolve` | the outcome of an idempotency key, and voiding it |
 //! | `offsets` | the committed offsets of consumer groups, and their history |
+//! | `remote_log` | the objects that tiered storage has uploaded |
 //! | `expiry` | the clock by which keys and producers expire |
 //! | `checkpoint` | saving and restoring the state |
 
@@ -26,6 +27,7 @@ mod key_window;
 mod offsets;
 mod outcome;
 mod producers;
+mod remote_log;
 mod resolve;
 
 use quorate_proto::batch::BatchHeader;
@@ -46,6 +48,7 @@ pub use key_window::{
 pub use offsets::{Lag, LogBounds, OffsetStore, OffsetsError, OffsetsOutcome};
 pub use producers::in_flight::{Admission, InFlight};
 pub use producers::ProducerInfo;
+pub use remote_log::RemoteLog;
 pub use resolve::KeyStatus;
 
 use crate::policy::{Policy, Production, Rule};
@@ -68,6 +71,8 @@ pub struct Applied {
     pub key_outcomes: Vec<KeyStatus>,
     /// One per operation of an `offsets` entry, in order.
     pub offsets_outcomes: Vec<Result<OffsetsOutcome, OffsetsError>>,
+    /// The entry made the empty log continue a recovered history, which ends at this offset (T5).
+    pub recovered_to: Option<Offset>,
     /// For storage and the tail cache.
     pub entry: AppliedEntry,
 }
@@ -116,6 +121,7 @@ pub struct Partition {
     producers: Producers,
     keys: KeyWindow,
     offsets: OffsetStore,
+    remote: RemoteLog,
 }
 
 impl Partition {
@@ -143,6 +149,7 @@ impl Partition {
             producers: Producers::default(),
             keys: KeyWindow::new(0),
             offsets: OffsetStore::default(),
+            remote: RemoteLog::default(),
         }
     }
 
@@ -242,6 +249,18 @@ impl Partition {
     #[must_use]
     pub fn offsets(&self) -> &OffsetStore {
         &self.offsets
+    }
+
+    /// The part of the log that is in the object store.
+    #[must_use]
+    pub fn remote(&self) -> &RemoteLog {
+        &self.remote
+    }
+
+    /// The first retained offset that has not been uploaded.
+    #[must_use]
+    pub fn upload_start(&self) -> Offset {
+        self.remote.end().unwrap_or(self.low_watermark)
     }
 
     /// True if expiry is paused after a clock jump (W5). The owner should raise an alarm.

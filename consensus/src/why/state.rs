@@ -164,11 +164,15 @@ pub enum Runbook {
     GroupLagging,
     /// A certificate is about to expire, or its files are broken.
     Certificates,
+    /// Uploads to the object store fail.
+    ObjectStoreUnavailable,
+    /// An object in the object store is missing or corrupt.
+    ObjectDamaged,
 }
 
 impl Runbook {
     /// Every runbook.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 19] = [
         Self::NoLeader,
         Self::ObserversLost,
         Self::ReplicaSuspect,
@@ -186,6 +190,8 @@ impl Runbook {
         Self::ConnectionLimit,
         Self::GroupLagging,
         Self::Certificates,
+        Self::ObjectStoreUnavailable,
+        Self::ObjectDamaged,
     ];
 
     /// The file's path from the root of the repository.
@@ -209,6 +215,8 @@ impl Runbook {
             Self::ConnectionLimit => "docs/runbooks/connection-limit.md",
             Self::GroupLagging => "docs/runbooks/group-lagging.md",
             Self::Certificates => "docs/runbooks/certificates.md",
+            Self::ObjectStoreUnavailable => "docs/runbooks/object-store-unavailable.md",
+            Self::ObjectDamaged => "docs/runbooks/object-damaged.md",
         }
     }
 }

@@ -135,6 +135,7 @@ fn describe_partition(
         pinned_to: partition.pinned_node.map(|node| name_of(core, node)).unwrap_or_default(),
         low_watermark: leading.map_or(0, |latest| latest.report.low_watermark.get()),
         oldest_record_us: leading.map_or(0, |latest| latest.report.oldest_record_time.0),
+        tiering: leading.and_then(|latest| latest.report.tiering.as_deref().cloned()),
         keys_since_us: leading.map_or(0, |latest| latest.report.keys.since.0),
         key_window_shortened: leading.is_some_and(|latest| latest.report.keys.shortened),
         shed_priorities: leading.map(|latest| latest.report.overload.shed_priorities().to_owned()).unwrap_or_default(),

@@ -5,6 +5,7 @@ use quorate_consensus::observer::event::AdminRequest;
 use quorate_host::security::Access;
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::control::{Retention, RetentionChange};
+use quorate_proto::groups::{GroupName, TOPIC_GROUPS_MAX};
 use quorate_proto::ids::TopicId;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
@@ -14,6 +15,20 @@ use super::directory::{authorize_topic, full_name, invalid_argument, parse_opera
 fn validate_retention(name: &str, retention: Retention) -> Result<Retention, Refusal> {
     let action = "choose a value in that range, with its unit (7d, 10GiB); `forever` removes an age or size limit";
     retention.validate().map_err(|what| invalid_argument(name, what, action)).map(|()| retention)
+}
+
+/// The caller chooses the folder of the bucket that the topic reads and later deletes, so it must be an operator.
+fn parse_recovery(
+    access: &Access,
+    name: &str,
+    recovery: &v1::TopicRecovery,
+) -> Result<(TopicId, Vec<GroupName>), Refusal> {
+    access.require(Right::Operate, Resource::Cluster)?;
+    let groups: Option<Vec<GroupName>> = recovery.groups.iter().map(|group| group.parse().ok()).collect();
+    let parsed = TopicId::from_slice(&recovery.topic_id).zip(groups.filter(|groups| groups.len() <= TOPIC_GROUPS_MAX));
+    parsed.ok_or_else(|| {
+        invalid_argument(name, "`recovery` has an invalid ID or invalid groups", "use `quorate topic recover`")
+    })
 }
 
 impl DirectoryService {
@@ -39,11 +54,20 @@ impl DirectoryService {
         }
         let operation = parse_operation_id(&name, &request.operation_id)?;
         let retention = validate_retention(&name, retention)?;
-        let topic_id = TopicId(rand::random());
+        let recovery = request.recovery.map(|recovery| parse_recovery(access, &name, &recovery)).transpose()?;
+        let (topic_id, recovered_groups) = recovery.unzip();
+        let topic_id = topic_id.unwrap_or_else(|| TopicId(rand::random()));
         let partitioner = v1::Partitioner::try_from(request.partitioner)
             .map_err(|_| invalid_argument(&name, "the partitioner is unknown", "choose xxh3 or murmur2"))?;
-        let create =
-            AdminRequest::CreateTopic { name: name.clone(), partitions, operation, topic_id, retention, partitioner };
+        let create = AdminRequest::CreateTopic {
+            name: name.clone(),
+            partitions,
+            operation,
+            topic_id,
+            retention,
+            partitioner,
+            recovered_groups,
+        };
         self.core.admin(access, create).await?;
         self.topic(name).await
     }

@@ -69,6 +69,8 @@ pub struct Assignment {
     pub partition_count: u32,
     /// How the topic maps keys to partitions.
     pub partitioner: Partitioner,
+    /// The partition starts from a manifest in the bucket, and serves no clients before that (protocol T5).
+    pub recovered: bool,
     /// All replicas with their nodes.
     pub members: Vec<(ReplicaId, NodeId)>,
     /// Version of `members`.

@@ -206,6 +206,8 @@ pub struct ReplicaReport {
     pub stall: Option<Stall>,
     /// Leader only: it refused a publish for overload within the last 3 s.
     pub shedding: bool,
+    /// Leader only: the state of tiered storage, if the partition uses it.
+    pub tiering: Option<Box<crate::v1::TieringStatus>>,
 }
 
 /// How far back a key window reaches (I7).

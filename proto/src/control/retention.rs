@@ -23,6 +23,12 @@ pub struct Retention {
     pub until_consumed: bool,
     /// The size of the delivery history, in bytes. `None` means [`TRACE_HISTORY_DEFAULT`], and 0 means no history.
     pub trace_bytes: Option<u64>,
+    /// Sealed segments are uploaded to the object store. `age` and `bytes` cover local and remote records together.
+    pub tiered: bool,
+    /// The replicas delete their copies of uploaded records that are older than this, in log time.
+    pub local_age: Option<Duration>,
+    /// The replicas delete their oldest uploaded records while they hold more than this many bytes.
+    pub local_bytes: Option<u64>,
 }
 
 /// An update to a [`Retention`]. `None` leaves a limit unchanged, and `Some(None)` removes it.
@@ -38,6 +44,12 @@ pub struct RetentionChange {
     pub until_consumed: Option<bool>,
     /// The new size of the delivery history, in bytes.
     pub trace_bytes: Option<u64>,
+    /// Whether to upload sealed segments. Records that are uploaded already stay readable either way.
+    pub tiered: Option<bool>,
+    /// The new age limit for local copies.
+    pub local_age: Option<Option<Duration>>,
+    /// The new size limit for local copies.
+    pub local_bytes: Option<Option<u64>>,
 }
 
 /// The size limits of a key window. It holds the keys of the last 24 h of log time, but between `min` and `max` keys.
@@ -95,6 +107,24 @@ impl Retention {
         }
     }
 
+    /// The limits for the replicas' copies of uploaded records, as `age` and `bytes`.
+    #[must_use]
+    pub fn local(&self) -> Self {
+        Self { age: self.local_age, bytes: self.local_bytes, ..Self::default() }
+    }
+
+    /// Describes tiered storage, such as `on; local copies are kept for 1 d` or `off`.
+    #[must_use]
+    pub fn describe_tiering(&self) -> String {
+        match (self.tiered, self.local()) {
+            (false, _) => "off".to_owned(),
+            (true, local) if local.is_unlimited() => {
+                "on; the replicas keep all records too (no local limit)".to_owned()
+            }
+            (true, local) => format!("on; local copies are kept {local}"),
+        }
+    }
+
     /// The size limits of each partition's key window.
     #[must_use]
     pub fn key_window_limits(&self) -> KeyWindowLimits {
@@ -120,6 +150,9 @@ impl Retention {
                 "retention of {bytes} bytes per partition is below the minimum of {RETENTION_BYTES_MIN}"
             ));
         }
+        if !self.local().is_unlimited() {
+            self.local().validate().map_err(|what| format!("local {what}"))?;
+        }
         if let Some(keys) = self.keys.filter(|keys| !(KEYS_MIN_FLOOR as usize..=KEYS_MAX).contains(&(*keys as usize))) {
             return Err(format!(
                 "a key window of {keys} keys is outside the allowed range of {KEYS_MIN_FLOOR} to {KEYS_MAX}"
@@ -143,6 +176,9 @@ impl RetentionChange {
             keys: self.keys.or(before.keys),
             until_consumed: self.until_consumed.unwrap_or(before.until_consumed),
             trace_bytes: self.trace_bytes.or(before.trace_bytes),
+            tiered: self.tiered.unwrap_or(before.tiered),
+            local_age: self.local_age.unwrap_or(before.local_age),
+            local_bytes: self.local_bytes.unwrap_or(before.local_bytes),
         }
     }
 }
@@ -156,6 +192,9 @@ impl From<RetentionChange> for TopicSettings {
             keys_min: change.keys,
             retain_until_consumed: change.until_consumed,
             trace_history_bytes: change.trace_bytes,
+            tiered: change.tiered,
+            local_retention_age_ms: change.local_age.map(|age| age.map_or(0, millis)),
+            local_retention_bytes: change.local_bytes.map(|bytes| bytes.unwrap_or(0)),
         }
     }
 }
@@ -170,14 +209,25 @@ impl From<Option<TopicSettings>> for RetentionChange {
             keys: settings.keys_min,
             until_consumed: settings.retain_until_consumed,
             trace_bytes: settings.trace_history_bytes,
+            tiered: settings.tiered,
+            local_age: settings.local_retention_age_ms.map(|ms| limit(ms).map(Duration::from_millis)),
+            local_bytes: settings.local_retention_bytes.map(limit),
         }
     }
 }
 
 impl From<Retention> for TopicSettings {
-    fn from(Retention { age, bytes, keys, until_consumed, trace_bytes }: Retention) -> Self {
-        let until_consumed = Some(until_consumed);
-        RetentionChange { age: Some(age), bytes: Some(bytes), keys, until_consumed, trace_bytes }.into()
+    fn from(retention: Retention) -> Self {
+        Self::from(RetentionChange {
+            age: Some(retention.age),
+            bytes: Some(retention.bytes),
+            keys: retention.keys,
+            until_consumed: Some(retention.until_consumed),
+            trace_bytes: retention.trace_bytes,
+            tiered: retention.tiered.then_some(true),
+            local_age: retention.local_age.map(Some),
+            local_bytes: retention.local_bytes.map(Some),
+        })
     }
 }
 
@@ -239,6 +289,9 @@ mod tests {
             keys: Some(70_000),
             until_consumed: true,
             trace_bytes: Some(0),
+            tiered: true,
+            local_age: Some(DAY),
+            local_bytes: Some(1 << 30),
         };
         let change = RetentionChange::from(Some(TopicSettings { retention_bytes: Some(0), ..Default::default() }));
         assert_eq!(change.apply_to(week), Retention { bytes: None, ..week });
@@ -263,6 +316,9 @@ mod tests {
             keys: Some(KEYS_MIN_FLOOR),
             until_consumed: true,
             trace_bytes: Some(0),
+            tiered: true,
+            local_age: Some(RETENTION_AGE_MIN),
+            local_bytes: Some(RETENTION_BYTES_MIN),
         };
         assert_eq!(min.validate(), Ok(()));
         assert_eq!(Retention::default().validate(), Ok(()));

@@ -178,6 +178,7 @@ impl From<Assignments> for wire::Assignments {
             partition: one.partition.get(),
             partition_count: one.partition_count,
             partitioner: one.partitioner.into(),
+            recovered: one.recovered,
             members: one.members.into_iter().map(member).collect(),
             config_version: one.config_version.get(),
             change: one.change.map(Into::into),
@@ -223,6 +224,7 @@ impl TryFrom<wire::Assignment> for Assignment {
         };
         Ok(Self {
             partitioner: raw.partitioner(),
+            recovered: raw.recovered,
             group: required(GroupId(raw.group_id).non_zero(), "Assignment", "group_id")?,
             replica: required(ReplicaId(raw.replica).non_zero(), "Assignment", "replica")?,
             topic: raw.topic,

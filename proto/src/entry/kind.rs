@@ -16,11 +16,13 @@ pub enum EntryKind {
     Trim,
     /// Changes a replicated setting: the size of the key window (I7).
     Config,
+    /// Changes what is in the object store, or what the replicas keep of it (T1).
+    Tiering,
 }
 
 impl EntryKind {
     /// All kinds.
-    pub const ALL: [Self; 5] = [Self::Batches, Self::Offsets, Self::Resolve, Self::Trim, Self::Config];
+    pub const ALL: [Self; 6] = [Self::Batches, Self::Offsets, Self::Resolve, Self::Trim, Self::Config, Self::Tiering];
 
     /// Its number in the format.
     #[must_use]
@@ -31,6 +33,7 @@ impl EntryKind {
             Self::Resolve => 4,
             Self::Trim => 5,
             Self::Config => 7,
+            Self::Tiering => 8,
         }
     }
 
@@ -38,7 +41,7 @@ impl EntryKind {
     #[must_use]
     pub const fn level(self) -> FeatureLevel {
         match self {
-            Self::Batches | Self::Offsets | Self::Trim | Self::Resolve | Self::Config => FIRST_LEVEL,
+            Self::Batches | Self::Offsets | Self::Trim | Self::Resolve | Self::Config | Self::Tiering => FIRST_LEVEL,
         }
     }
 

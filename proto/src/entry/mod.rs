@@ -7,6 +7,7 @@
 mod kind;
 mod offsets;
 mod resolve;
+mod tiering;
 
 use bytes::Bytes;
 

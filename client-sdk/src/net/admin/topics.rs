@@ -47,13 +47,26 @@ impl Admin {
         retention: Retention,
         partitioner: Partitioner,
     ) -> Result<v1::TopicDescription, Refusal> {
-        let request = v1::CreateTopicRequest {
-            topic: full_name(topic)?,
+        self.create_topic_from_request(v1::CreateTopicRequest {
+            topic: topic.to_owned(),
             partitions,
-            operation_id: new_operation_id(),
             settings: Some(retention.into()),
             partitioner: partitioner.into(),
-        };
+            ..Default::default()
+        })
+        .await
+    }
+
+    /// Creates a topic with any of the request's options, such as `recovery`. The operation ID is filled in.
+    ///
+    /// # Errors
+    /// As [`Self::create_topic_with_retention`].
+    pub async fn create_topic_from_request(
+        &self,
+        request: v1::CreateTopicRequest,
+    ) -> Result<v1::TopicDescription, Refusal> {
+        let request =
+            v1::CreateTopicRequest { topic: full_name(&request.topic)?, operation_id: new_operation_id(), ..request };
         self.call(|channel| {
             let request = request.clone();
             async move { AdminClient::new(channel).create_topic(request).await }

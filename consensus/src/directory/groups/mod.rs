@@ -16,6 +16,7 @@ mod model;
 mod resets;
 mod tombstones;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use quorate_proto::groups::{GroupName, GROUPS_MAX, GROUP_PARTITIONS_MAX, TOPIC_GROUPS_MAX};
@@ -107,6 +108,19 @@ impl ConsumerGroups {
             Subscription { owners, reset_epoch, undoes: GroupEpoch::ZERO, principal, last_reset: None }
         });
         group
+    }
+
+    /// Subscribes all of these groups to a recovered topic, or none of them.
+    pub(super) fn subscribe_all(&mut self, names: &[GroupName], topic: &Topic) -> Result<(), Refusal> {
+        let mut changed = Cow::Borrowed(&*self);
+        for name in names {
+            changed.check_subscription(name, topic)?;
+            changed.to_mut().subscribe(name, topic);
+        }
+        if let Cow::Owned(changed) = changed {
+            *self = changed;
+        }
+        Ok(())
     }
 
     /// Removes the members that consume a deleted topic. The subscriptions stay, because the topic can be restored.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_proto::control::RetentionChange;
+use quorate_proto::groups::TOPIC_GROUPS_MAX;
 
 use super::*;
 
@@ -145,6 +146,7 @@ fn a_late_duplicate_of_a_topic_operation_changes_nothing() {
     fixture.cluster();
     let make = || CommandKind::CreateTopic {
         partitioner: Default::default(),
+        recovered_groups: None,
         name: "default/t".to_owned(),
         topic: TopicId(9),
         partitions: vec![[NodeId(1), NodeId(2), NodeId(3)]],
@@ -159,4 +161,39 @@ fn a_late_duplicate_of_a_topic_operation_changes_nothing() {
     fixture.restore(TopicId(9)).expect("restored");
     assert_eq!(fixture.apply_as(OperationId(2), delete).result, Ok(Applied::Unchanged));
     assert!(fixture.0.topic_by_name("default/t").is_some());
+}
+
+/// Recovers a topic of two partitions with the consumer groups `g0`, `g1` and so on.
+fn recover(fixture: &mut Fixture, topic: TopicId, groups: usize) -> Result<Applied, Reason> {
+    let command = CommandKind::CreateTopic {
+        name: "default/recovered".to_owned(),
+        topic,
+        partitions: vec![[NodeId(1), NodeId(2), NodeId(3)]; 2],
+        retention: Retention { tiered: true, local_age: Some(HOUR), ..Retention::default() },
+        partitioner: Default::default(),
+        recovered_groups: Some((0..groups).map(|n| format!("g{n}").parse().expect("a name")).collect()),
+    };
+    fixture.apply(command).result.map_err(|refusal| refusal.reason)
+}
+
+#[test]
+fn a_recovered_topic_is_created_with_all_its_groups_or_not_at_all() {
+    let (mut fixture, _) = with_topic();
+    assert_eq!(recover(&mut fixture, TopicId(9), TOPIC_GROUPS_MAX + 1), Err(Reason::LimitExceeded));
+    assert_eq!((fixture.0.consumer_groups().iter().count(), fixture.0.partitions().len()), (0, 1));
+    assert_eq!(recover(&mut fixture, TopicId(9), 2), Ok(Applied::TopicCreated(TopicId(9))));
+    let replicas = fixture.0.assignments_for(NodeId(1)).replicas;
+    let assigned: Vec<_> = replicas.iter().map(|one| (one.recovered, one.consumer_groups.len())).collect();
+    assert_eq!(assigned, [(false, 0), (true, 2), (true, 2)]);
+    assert_eq!(fixture.round_trip(), fixture.0);
+}
+
+#[test]
+fn a_topic_is_listed_as_purged_only_after_its_grace_period_and_its_id_is_not_reused() {
+    let (mut fixture, topic) = with_topic();
+    fixture.delete(topic);
+    assert_eq!(fixture.0.purged_topics().count(), 0, "it can still be restored");
+    fixture.apply_topic_command(TopicCommand::AdvanceGracePeriod { topic, elapsed: 72 * HOUR }).expect("aged");
+    assert_eq!(fixture.round_trip().purged_topics().collect::<Vec<_>>(), [topic]);
+    assert_eq!(recover(&mut fixture, topic, 0), Err(Reason::InvalidArgument), "its folder is being deleted");
 }

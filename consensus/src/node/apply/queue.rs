@@ -109,6 +109,10 @@ impl ApplyQueue {
                     if let Some(applied) = applied {
                         (result.batch_outcomes, result.key_outcomes) = (applied.outcomes, applied.key_outcomes);
                         result.offsets_outcomes = applied.offsets_outcomes;
+                        if let Some(offset) = applied.recovered_to {
+                            let (group, digest) = (local.group(), applied.entry.digest);
+                            ctx.out.push(NodeEffect::StartSegmentsAt { group, offset, digest });
+                        }
                         if !applied.entry.batches.is_empty() || !applied.entry.keys.is_empty() {
                             to_store.push(applied.entry);
                         }

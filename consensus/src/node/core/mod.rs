@@ -198,6 +198,9 @@ impl<P: Policy> NodeCore<P> {
             NodeEvent::SegmentsSurveyed { group, survey } => {
                 self.dispatch(group, now, out, |p, ctx| p.on_survey(survey, ctx));
             }
+            NodeEvent::TieringJobFinished { group, id, result } => {
+                self.dispatch(group, now, out, |p, ctx| p.on_tiering_job_finished(id, *result, ctx));
+            }
             NodeEvent::StorageDamaged { group, reason } => {
                 if P::enforces(Rule::QuarantineDamaged) {
                     self.dispatch(group, now, out, |p, _| p.local_mut().fail(reason));

@@ -210,6 +210,11 @@ impl<P: Policy> LocalReplica<P> {
         self.failure.as_deref()
     }
 
+    /// Whether the partition still has to load its recovered history (T5).
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.assignment.recovered && self.state_machine.remote().version() == 0
+    }
+
     /// Whether the low watermark differs from that of the last view.
     pub(crate) fn low_watermark_moved(&self) -> bool {
         self.state_machine.low_watermark() != self.view.low_watermark
@@ -224,6 +229,7 @@ impl<P: Policy> LocalReplica<P> {
             role: if self.failure.is_some() { Role::Quarantined } else { self.raft.role() },
             leader: self.leader_node(),
             deleted: self.assignment.deleted,
+            recovering: self.is_recovering(),
         };
         if view != self.view {
             self.view = view;
@@ -272,6 +278,9 @@ impl<P: Policy> LocalReplica<P> {
         }
         if !self.raft.is_serving(ctx.now) {
             return Err(self.fenced_refusal(ctx));
+        }
+        if self.is_recovering() {
+            return Err(refuse::recovering(&self.assignment));
         }
         Ok(())
     }

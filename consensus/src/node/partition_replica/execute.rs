@@ -66,6 +66,8 @@ impl<P: Policy> PartitionReplica<P> {
         let Some(mut results) = self.apply_queue.apply(&mut self.checkpoints, &mut self.key_index, local, ctx) else {
             return;
         };
+        self.announce_remote_log(ctx);
+        let local = &mut self.local;
         if local.low_watermark_moved() {
             // Storage deletes trimmed segments only after a checkpoint.
             self.checkpoints.request();

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_proto::control::{Assignment, Permit};
 use quorate_proto::ids::{LogIndex, NodeId, PersistId, ReplicaId, Ticket};
+use quorate_proto::tiering::JobId;
 use quorate_proto::time::BootTime;
 
 use crate::envelope::Envelope;
@@ -36,6 +37,7 @@ use crate::node::read::{Query, Reader};
 use crate::node::retention::clock_jumps::ClockJumpRecorder;
 use crate::node::retention::key_window::KeyWindowResizer;
 use crate::node::retention::segments::{LogTrimmer, SegmentSurvey};
+use crate::node::tiering::{JobResult, Tiering};
 use crate::partition::{KeyBlock, KeyIndexResults};
 use crate::policy::Policy;
 use crate::replica::{Quarantine, SnapshotImage};
@@ -55,6 +57,7 @@ pub(crate) struct PartitionReplica<P: Policy> {
     checkpoints: Checkpoints,
     snapshots: Snapshots,
     trimmer: LogTrimmer,
+    tiering: Tiering,
     key_window: KeyWindowResizer,
     clock_jumps: ClockJumpRecorder,
     outgoing: OutgoingHandoff,
@@ -82,6 +85,7 @@ impl<P: Policy> PartitionReplica<P> {
             key_index: KeyIndexClient::new(options.first_write.get()),
             snapshots: Snapshots::default(),
             trimmer: LogTrimmer::default(),
+            tiering: Tiering::default(),
             key_window: KeyWindowResizer::default(),
             clock_jumps: ClockJumpRecorder::default(),
             outgoing: OutgoingHandoff::default(),
@@ -108,6 +112,8 @@ impl<P: Policy> PartitionReplica<P> {
     pub(crate) fn finish_event(&mut self, max_keys_in_memory: usize, ctx: &mut Context<'_>) -> Option<String> {
         self.execute_effects(ctx);
         self.advance_handoff(ctx);
+        self.announce_remote_log(ctx);
+        self.tiering.advance(self.outgoing.is_active(), &mut self.local, ctx);
         self.execute_effects(ctx);
         if self.publisher.take_stalls_changed() {
             self.local.request_report();
@@ -116,6 +122,12 @@ impl<P: Policy> PartitionReplica<P> {
         let reason = self.local.failure()?.to_owned();
         self.stop("quarantined", ctx);
         Some(reason)
+    }
+
+    fn announce_remote_log(&mut self, ctx: &mut Context<'_>) {
+        if self.tiering.announce(&mut self.checkpoints, &self.local, ctx) {
+            self.trimmer.survey_soon();
+        }
     }
 
     fn advance_handoff(&mut self, ctx: &mut Context<'_>) {
@@ -319,8 +331,13 @@ impl<P: Policy> PartitionReplica<P> {
     }
 
     pub(crate) fn on_survey(&mut self, survey: SegmentSurvey, ctx: &mut Context<'_>) {
+        self.tiering.on_survey(&survey, self.outgoing.is_active(), &mut self.local, ctx);
         let is_rewinding = self.local.assignment().retention.until_consumed && self.offsets.is_rewinding();
         self.trimmer.on_survey(survey, self.outgoing.is_active() || is_rewinding, &mut self.local, ctx);
+    }
+
+    pub(crate) fn on_tiering_job_finished(&mut self, id: JobId, result: JobResult, ctx: &Context<'_>) {
+        self.tiering.on_job_finished(id, result, ctx);
     }
 
     pub(crate) fn on_keys_indexed(&mut self, block: Arc<KeyBlock>) {

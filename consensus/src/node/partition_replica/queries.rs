@@ -98,6 +98,7 @@ impl<P: Policy> PartitionReplica<P> {
             change: change_report(&self.local, now),
             low_watermark: state.low_watermark(),
             oldest_record_time: self.trimmer.oldest_record(),
+            tiering: self.tiering.status(&self.local),
             keys: state.key_horizon(self.local.log_time(now)),
             overload: self.publisher.overload_level(),
             stall: self.publisher.stalls().newest(),
@@ -113,6 +114,7 @@ impl<P: Policy> PartitionReplica<P> {
         PartitionStatus {
             keys: state.key_count(),
             keys_in_memory: state.keys_in_memory(),
+            log_time: self.local.log_time(now),
             key_age: state.key_age(self.local.log_time(now)),
             assignment: self.local.assignment().clone(),
             report: self.report(now),

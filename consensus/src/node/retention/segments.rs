@@ -18,6 +18,8 @@ use quorate_proto::time::{BootTime, LogTime};
 use crate::node::context::Context;
 use crate::node::effect::NodeEffect;
 use crate::node::local::LocalReplica;
+use crate::node::tiering;
+use crate::partition::RemoteLog;
 use crate::policy::Policy;
 
 /// The maximum number of closed segments in one survey. Later ones are trimmed after the next survey.
@@ -38,6 +40,12 @@ pub struct SegmentSurvey {
     pub active: Option<(LogTime, u64)>,
     /// The log time of the oldest readable record.
     pub oldest: Option<LogTime>,
+    /// The offset after the last record of all closed segments.
+    pub sealed_end: Offset,
+    /// The `upload_start` of the request.
+    pub upload_start: Offset,
+    /// The records from there on: the log time of the first, and their size in bytes. `None` if there are none.
+    pub not_uploaded: Option<(LogTime, u64)>,
 }
 
 /// A segment that is no longer appended to.
@@ -52,6 +60,20 @@ pub struct ClosedSegment {
 }
 
 impl SegmentSurvey {
+    /// Describes the whole log instead of the local segments. Its oldest records are those in the object store, if any.
+    fn with_remote(mut self, remote: &RemoteLog) -> Self {
+        let Some(first) = remote.extents().first() else { return self };
+        self.oldest = Some(LogTime(first.first_time_us));
+        // If an upload has finished since the request, its bytes would count twice, and too much would be deleted.
+        let not_uploaded = self.not_uploaded.filter(|_| remote.end() == Some(self.upload_start));
+        self.bytes = remote.bytes().saturating_add(not_uploaded.map_or(0, |(_, bytes)| bytes));
+        let segments = remote.extents().iter().take_while(|extent| !extent.is_page());
+        self.closed = segments
+            .map(|one| ClosedSegment { end: Offset(one.end), bytes: one.bytes, newest: LogTime(one.last_time_us) })
+            .collect();
+        self
+    }
+
     /// Treats everything older than `start` as written at `start` (W5).
     fn no_older_than(mut self, start: LogTime) -> Self {
         self.closed.iter_mut().for_each(|segment| segment.newest = segment.newest.max(start));
@@ -61,7 +83,7 @@ impl SegmentSurvey {
 }
 
 /// The end of the last segment that may be deleted.
-fn trim_point(retention: Retention, survey: &SegmentSurvey, now: LogTime) -> Option<Offset> {
+pub(crate) fn trim_point(retention: Retention, survey: &SegmentSurvey, now: LogTime) -> Option<Offset> {
     let mut remaining = survey.bytes;
     let mut low = None;
     for segment in &survey.closed {
@@ -108,8 +130,12 @@ impl LogTrimmer {
     pub(crate) fn survey_if_due<P: Policy>(&mut self, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
         let (retention, state) = (local.assignment().retention, local.state_machine());
         let is_empty = state.low_watermark() == state.high_watermark();
-        let is_settled = is_empty || (retention.is_unlimited() && self.survey.oldest.is_some());
-        let interval = survey_interval(retention, ctx.config.limits.retention_check_interval);
+        let (limits, is_tiered) = (&ctx.config.limits, tiering::is_used(local));
+        let is_settled = is_empty || (retention.is_unlimited() && !is_tiered && self.survey.oldest.is_some());
+        let interval = match is_tiered {
+            true => limits.retention_check_interval.min(limits.tiering.roll_interval / SEGMENTS_PER_LIMIT),
+            false => survey_interval(retention, limits.retention_check_interval),
+        };
         if !is_settled && self.last_survey.is_none_or(|at| ctx.now.since(at) >= interval) {
             self.rolled = false;
             self.request_survey(local, ctx);
@@ -121,6 +147,7 @@ impl LogTrimmer {
         ctx.out.push(NodeEffect::SurveySegments {
             group: local.group(),
             low_watermark: local.state_machine().low_watermark(),
+            upload_start: local.state_machine().upload_start(),
         });
     }
 
@@ -134,7 +161,14 @@ impl LogTrimmer {
         ctx: &mut Context<'_>,
     ) {
         let (retention, state) = (local.assignment().retention, local.state_machine());
-        self.survey = survey.no_older_than(state.expiry_restarted_at());
+        // Uploads delete nothing, so they go on while expiry is paused.
+        let (interval, log_time) = (ctx.config.limits.tiering.roll_interval, local.log_time(ctx.now));
+        let is_upload_due = survey.active.is_some_and(|(since, _)| since.after(interval) <= log_time)
+            || should_roll(retention.local(), &survey, log_time);
+        self.survey = survey.with_remote(state.remote()).no_older_than(state.expiry_restarted_at());
+        if retention.tiered && is_upload_due && !self.rolled {
+            return self.roll(local, ctx);
+        }
         let time = local.cluster_time(ctx);
         if local.assignment().deleted || state.expiry_paused() || time.clock_jumped {
             return;
@@ -147,12 +181,16 @@ impl LogTrimmer {
         // Cluster time may still be unknown, and log time never decreases.
         let now = time.log_time.max(state.log_time());
         if !self.rolled && should_roll(retention, &self.survey, now) {
-            self.rolled = true;
-            ctx.out.push(NodeEffect::RollSegment(local.group()));
-            self.request_survey(local, ctx);
+            self.roll(local, ctx);
         } else if let Some(low) = trim_point(retention, &self.survey, now).filter(|_| !defer_trim) {
             self.propose_trim(low.min(state.high_watermark()), time, local, ctx.now);
         }
+    }
+
+    fn roll<P: Policy>(&mut self, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+        self.rolled = true;
+        ctx.out.push(NodeEffect::RollSegment(local.group()));
+        self.request_survey(local, ctx);
     }
 
     /// Only the serving leader moves the low watermark, and only through an entry (W6).
@@ -203,6 +241,7 @@ mod tests {
             closed: (0..closed).map(segment).collect(),
             active: Some((at(closed), 10)),
             oldest: Some(at(0)),
+            ..SegmentSurvey::default()
         }
     }
 

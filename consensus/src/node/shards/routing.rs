@@ -29,6 +29,7 @@ pub fn owner(event: &NodeEvent, count: u32) -> Option<Shard> {
         | E::KeysIndexed { group, .. }
         | E::KeysFound { group, .. }
         | E::SegmentsSurveyed { group, .. }
+        | E::TieringJobFinished { group, .. }
         | E::StorageDamaged { group, .. } => *group,
         E::Tick
         | E::PeerLost(_)

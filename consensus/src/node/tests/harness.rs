@@ -42,6 +42,7 @@ pub(super) fn assignment(node: u64) -> Assignment {
     Assignment {
         partition_count: 1,
         partitioner: quorate_proto::slot::Partitioner::Xxh3,
+        recovered: false,
         group: GROUP,
         replica: ReplicaId(10 + node),
         topic: "default/orders".into(),
@@ -137,6 +138,11 @@ impl Cluster {
     }
 
     pub(super) fn with_limits(limits: &NodeLimits) -> Self {
+        Self::hosting(limits, assignment)
+    }
+
+    /// The same, with the assignment that `replica` returns for each node.
+    pub(super) fn hosting(limits: &NodeLimits, replica: impl Fn(u64) -> Assignment) -> Self {
         let start = BootTime(10_000_000_000);
         let mut cluster = Self {
             now: start,
@@ -152,7 +158,8 @@ impl Cluster {
         };
         for id in 1..=3 {
             cluster.event(id, NodeEvent::SessionOpened(NodeId(101)));
-            cluster.observer_sends(id, SessionDown::Assignments(assignments(id, 1)));
+            let replicas = vec![replica(id)];
+            cluster.observer_sends(id, SessionDown::Assignments(Assignments { replicas, ..assignments(id, 1) }));
         }
         cluster.advance(100);
         cluster

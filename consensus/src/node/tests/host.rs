@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::control::SessionUp;
-use quorate_proto::ids::{GroupId, LogIndex, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{GroupId, LogIndex, Offset, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
+use quorate_proto::tiering::JobId;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1::Receipt;
 use raft::eraftpb::{Entry, HardState};
@@ -14,8 +15,9 @@ use raft::eraftpb::{Entry, HardState};
 use super::harness::{config, ReadResult, STORAGE};
 use crate::effect::{Note, PersistWrite};
 use crate::node::effect::{AppliedEntry, KeyReport, ObserverTarget, ProducerReport, View};
+use crate::node::tiering::TieringJob;
 use crate::node::{NodeCore, NodeEffect, NodeEvent, NodeLimits, OffsetsReport, StateMachineImage};
-use crate::partition::{KeyBlock, KeyIndexResults, KeyLocation};
+use crate::partition::{KeyBlock, KeyIndexResults, KeyLocation, RemoteLog};
 
 /// The state of one group that survives a crash.
 #[derive(Default)]
@@ -66,6 +68,10 @@ pub(super) struct Node {
     pub(super) delayed_lookups: Option<Vec<NodeEvent>>,
     /// Storage answers `Checkpoint` by itself.
     pub(super) auto_checkpoint: bool,
+    /// Tiered storage: the unanswered jobs, the readers' remote log, and the offset and digest of a recovery.
+    pub(super) jobs: Vec<(JobId, TieringJob)>,
+    pub(super) remote_log: RemoteLog,
+    pub(super) segments_start: Option<(Offset, Bytes)>,
     pub(super) answers: Vec<(Ticket, Result<Receipt, Refusal>)>,
     pub(super) reads: Vec<(Ticket, ReadResult)>,
     pub(super) key_outcomes: Vec<(Ticket, Result<KeyReport, Refusal>)>,
@@ -97,6 +103,9 @@ pub(super) fn node(id: u64, incarnation: u64, limits: &NodeLimits, now: BootTime
         key_index: KeyIndexResults::new(),
         delayed_lookups: None,
         auto_checkpoint: true,
+        jobs: Vec::new(),
+        remote_log: RemoteLog::default(),
+        segments_start: None,
         answers: Vec::new(),
         reads: Vec::new(),
         key_outcomes: Vec::new(),
@@ -186,6 +195,11 @@ impl Node {
                 self.checkpoint = Some((index, term, data.clone()));
                 let image = StateMachineImage { state: data.clone(), ..StateMachineImage::default() };
                 later.push(NodeEvent::SnapshotInstalled { group, index, image, puts: vec![(STORAGE, data)] });
+            }
+            NodeEffect::TieringJob { id, job, .. } => self.jobs.push((id, job)),
+            NodeEffect::RemoteLog { log, .. } => self.remote_log = log,
+            NodeEffect::StartSegmentsAt { offset, digest, .. } => {
+                self.segments_start = Some((offset, digest.to_bytes()))
             }
             _ => {}
         }

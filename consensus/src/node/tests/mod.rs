@@ -17,4 +17,5 @@ mod publishing;
 mod quiescence;
 mod retention;
 mod storage;
+mod tiering;
 mod wal_window;

@@ -64,7 +64,7 @@ impl Cluster {
     fn trim_segments(&mut self) -> Offset {
         let newest = self.cluster_time();
         let closed = (1..=4).map(|n| ClosedSegment { end: Offset(n * 10), bytes: 1_000, newest }).collect();
-        let survey = SegmentSurvey { bytes: 4_500, closed, active: None, oldest: Some(newest) };
+        let survey = SegmentSurvey { bytes: 4_500, closed, oldest: Some(newest), ..SegmentSurvey::default() };
         self.event(1, NodeEvent::SegmentsSurveyed { group: GROUP, survey });
         self.settle();
         self.nodes[&1].view.low_watermark

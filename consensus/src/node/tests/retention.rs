@@ -35,8 +35,12 @@ fn publish(cluster: &mut Cluster, sequences: std::ops::Range<u64>) {
 /// A survey of four closed segments, each with 10 records and 1 000 bytes, last written at `newest`.
 fn survey(newest: LogTime) -> NodeEvent {
     let segment = |n: u64| ClosedSegment { end: Offset(n * 10), bytes: 1_000, newest };
-    let held =
-        SegmentSurvey { bytes: 4_500, closed: (1..=4).map(segment).collect(), active: None, oldest: Some(newest) };
+    let held = SegmentSurvey {
+        bytes: 4_500,
+        closed: (1..=4).map(segment).collect(),
+        oldest: Some(newest),
+        ..SegmentSurvey::default()
+    };
     NodeEvent::SegmentsSurveyed { group: GROUP, survey: held }
 }
 

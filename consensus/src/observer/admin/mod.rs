@@ -81,8 +81,17 @@ impl AdminHandler<'_> {
             AdminRequest::Idempotent { operation, request } => {
                 self.dispatch(ctx, AdminCall { operation, ..call }, *request)
             }
-            AdminRequest::CreateTopic { name, partitions, operation, topic_id, retention, partitioner } => {
-                let topic = topics::NewTopic { name, id: topic_id, partitions, retention, partitioner };
+            AdminRequest::CreateTopic {
+                name,
+                partitions,
+                operation,
+                topic_id,
+                retention,
+                partitioner,
+                recovered_groups,
+            } => {
+                let topic =
+                    topics::NewTopic { name, id: topic_id, partitions, retention, partitioner, recovered_groups };
                 topics::create(ctx, call_with(operation), self.disk, self.sessions, topic)
             }
             AdminRequest::AlterTopic { name, change, operation } => {

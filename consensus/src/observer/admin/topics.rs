@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_proto::control::{KeyWindowLimits, Retention, RetentionChange};
+use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{GroupId, NodeId, TopicId};
 use quorate_proto::limits::{KEYS_MIN_FLOOR, NODE_KEYS_MAX};
 use quorate_proto::refusal::{Reason, Refusal};
@@ -31,6 +32,7 @@ pub struct NewTopic {
     pub partitions: u32,
     pub retention: Retention,
     pub partitioner: Partitioner,
+    pub recovered_groups: Option<Vec<GroupName>>,
 }
 
 /// The preview of a topic's deletion.
@@ -48,12 +50,21 @@ fn subject(name: &str) -> String {
     format!("topic {name}")
 }
 
+fn not_tiered(name: &str) -> Refusal {
+    Refusal::new(
+        Reason::InvalidArgument,
+        "a local retention limit needs a tiered topic",
+        subject(name),
+        "add `--tiered`",
+    )
+}
+
 pub fn create<P: Policy>(
     ctx: &mut Context<'_, P>,
     call: AdminCall,
     disk: &DiskHealth,
     sessions: &Sessions,
-    NewTopic { name, id, partitions, retention, partitioner }: NewTopic,
+    NewTopic { name, id, partitions, retention, partitioner, recovered_groups }: NewTopic,
 ) -> Result<(), Refusal> {
     let subject = subject(&name);
     ctx.ensure_leading(&subject)?;
@@ -62,6 +73,9 @@ pub fn create<P: Policy>(
     if partitions == 0 || partitions > MAX_PARTITIONS {
         let what = format!("the partition count is {partitions}, but must be from 1 to {MAX_PARTITIONS}");
         return Err(Refusal::new(Reason::InvalidArgument, what, subject, "choose a count in that range"));
+    }
+    if !retention.tiered && !retention.local().is_unlimited() {
+        return Err(not_tiered(&name));
     }
     // A retry or a name conflict is decided when the command is applied, and needs no live nodes.
     let placements = if ctx.directory().topic_by_name(&name).is_some() {
@@ -79,7 +93,8 @@ pub fn create<P: Policy>(
         placements
     };
     feature_level::finalize_before_first_topic(ctx);
-    let command = CommandKind::CreateTopic { name, topic: id, partitions: placements, retention, partitioner };
+    let command =
+        CommandKind::CreateTopic { name, topic: id, partitions: placements, retention, partitioner, recovered_groups };
     ctx.propose_admin(call, command, &subject)
 }
 
@@ -90,6 +105,10 @@ pub fn alter<P: Policy>(
     change: RetentionChange,
 ) -> Result<(), Refusal> {
     let topic = live_topic(ctx, name)?;
+    let sets_local_limit = change.local_age.flatten().is_some() || change.local_bytes.flatten().is_some();
+    if sets_local_limit && !change.apply_to(topic.retention).tiered {
+        return Err(not_tiered(name));
+    }
     let old_keys = topic.retention.key_window_limits().min;
     // A reduction is always accepted, even if the nodes are over their capacity.
     if let Some(new_keys) = change.keys.filter(|keys| *keys > old_keys) {
@@ -106,12 +125,13 @@ pub fn deletion_plan<P: Policy>(state: &SharedState<P>, now: BootTime, name: &st
     let hours = state.cfg.timing.deleted_topic_retention.as_secs().div_ceil(3600);
     let records: u64 = topic.groups.iter().filter_map(|group| reported_records(state, *group)).sum();
     let short = name.strip_prefix("default/").unwrap_or(name);
+    let bucket = if topic.retention.tiered { " and the object store" } else { "" };
     let effect = vec![
         format!("{} partitions with {records} records, as last reported", topic.groups.len()),
         "Reads and writes fail immediately with UNKNOWN_TOPIC.".to_owned(),
         "The name becomes free. A new topic with that name starts empty.".to_owned(),
         format!("The data is retained for {hours} h: `quorate topic restore {short}`."),
-        format!("Then it is permanently deleted from {}.", host_names(state.directory(), topic).join(", ")),
+        format!("Then it is permanently deleted from {}{bucket}.", host_names(state.directory(), topic).join(", ")),
     ];
     let basis = format!("delete {} {} {}", state.cfg.cluster, topic.id, topic.groups.len());
     Ok(DeletionPlan { token: plan_token::issue(&basis, state.clock.read(now)), effect, topic: topic.id, basis })

@@ -13,12 +13,13 @@ pub fn describe(request: &AdminRequest) -> AuditRecord {
     let none = String::new;
     let (operation, subject, arguments) = match request {
         AdminRequest::Idempotent { request, .. } => return describe(request),
-        AdminRequest::CreateTopic { name, partitions, retention, partitioner, .. } => {
+        AdminRequest::CreateTopic { name, partitions, retention, partitioner, recovered_groups, .. } => {
             let settings = RetentionChange::from(Some((*retention).into()));
             let hash = (*partitioner != Partitioner::default()).then(|| format!("--partitioner {partitioner} "));
             let hash = hash.unwrap_or_default();
             let arguments = format!("--partitions {partitions} {hash}{}", describe_settings(&settings));
-            ("topic create", name.clone(), arguments.trim_end().to_owned())
+            let operation = if recovered_groups.is_some() { "topic recover" } else { "topic create" };
+            (operation, name.clone(), arguments.trim_end().to_owned())
         }
         AdminRequest::AlterTopic { name, change, .. } => ("topic alter", name.clone(), describe_settings(change)),
         AdminRequest::DeleteTopic { name, .. } => ("topic delete", name.clone(), none()),
@@ -61,7 +62,8 @@ pub fn describe(request: &AdminRequest) -> AuditRecord {
     AuditRecord { operation: operation.to_owned(), subject, arguments, ..AuditRecord::default() }
 }
 
-fn describe_settings(&RetentionChange { age, bytes, keys, until_consumed, trace_bytes }: &RetentionChange) -> String {
+fn describe_settings(change: &RetentionChange) -> String {
+    let RetentionChange { age, bytes, keys, until_consumed, trace_bytes, tiered, local_age, local_bytes } = *change;
     let limit = |limit: Option<String>| limit.unwrap_or_else(|| "forever".to_owned());
     let settings = [
         age.map(|age| format!("--retention {}", limit(age.map(|age| format!("{}s", age.as_secs()))))),
@@ -69,6 +71,9 @@ fn describe_settings(&RetentionChange { age, bytes, keys, until_consumed, trace_
         keys.map(|keys| format!("--keys {keys}")),
         until_consumed.map(|until| format!("--retain-until-consumed={until}")),
         trace_bytes.map(|bytes| format!("--trace-history {bytes}B")),
+        tiered.map(|tiered| format!("--tiered={tiered}")),
+        local_age.map(|age| format!("--local-retention-age {}", limit(age.map(|age| format!("{}s", age.as_secs()))))),
+        local_bytes.map(|bytes| format!("--local-retention-bytes {}", limit(bytes.map(|bytes| format!("{bytes}B"))))),
     ];
     settings.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }

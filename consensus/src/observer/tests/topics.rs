@@ -64,6 +64,7 @@ fn create_wide(
 ) -> Result<(), quorate_proto::refusal::Refusal> {
     let ticket = cluster.send_admin(&AdminRequest::CreateTopic {
         partitioner: Default::default(),
+        recovered_groups: None,
         name: "default/wide".to_owned(),
         partitions: 300,
         operation: OperationId(operation),

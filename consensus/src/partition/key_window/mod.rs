@@ -322,6 +322,11 @@ impl KeyWindow {
         }
     }
 
+    /// Records that the log has keys up to this time that were never in the window.
+    pub(super) fn mark_evicted_through(&mut self, time: LogTime) {
+        self.evicted_through = self.evicted_through.max(time);
+    }
+
     /// True if a key created at this time may have been applied and evicted.
     pub(super) fn may_have_evicted(&self, created_at: LogTime) -> bool {
         created_at <= self.evicted_through

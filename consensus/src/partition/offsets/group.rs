@@ -88,6 +88,11 @@ impl GroupState {
         };
     }
 
+    /// Starts at a recovered offset, unless a reset has set one already.
+    pub(super) fn recover(&mut self, offset: Offset) {
+        self.progress = Progress::at(self.progress.offset().or(Some(offset)));
+    }
+
     pub(super) fn progress(&self) -> &Progress {
         &self.progress
     }

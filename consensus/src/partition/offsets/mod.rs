@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use quorate_proto::groups::{GroupDirective, GroupName};
 use quorate_proto::ids::{GroupEpoch, Offset};
 use quorate_proto::internal::offsets_operation::Kind;
-use quorate_proto::internal::{OffsetsOperation, OffsetsState};
+use quorate_proto::internal::{CommittedOffset, OffsetsOperation, OffsetsState};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1;
 
@@ -255,6 +255,23 @@ impl OffsetStore {
             groups: events.into_iter().map(group_trace).collect(),
             history_since_us: self.history.complete_since(log.time).0,
             as_of_us: log.time.0,
+        }
+    }
+
+    /// The committed offset of each group that has one, ordered by name.
+    #[must_use]
+    pub fn committed(&self) -> Vec<CommittedOffset> {
+        let offsets = self.groups.iter().filter_map(|(name, group)| Some((name, group.progress().offset()?)));
+        offsets.map(|(name, offset)| CommittedOffset { group: name.to_string(), offset: offset.get() }).collect()
+    }
+
+    /// Adopts the offsets of a recovered partition. Offsets from `end` on will be given to new records, so a group that
+    /// was further continues at `end`.
+    pub(super) fn recover(&mut self, offsets: &[CommittedOffset], end: Offset) {
+        for CommittedOffset { group, offset } in offsets {
+            if let Ok(name) = GroupName::parse_or_cursor(group) {
+                self.groups.entry(name).or_default().recover(Offset(*offset).min(end));
+            }
         }
     }
 

@@ -5,6 +5,7 @@ mod identity;
 mod key_index;
 mod key_window;
 mod owners;
+mod remote_log;
 mod resolve;
 
 use bytes::Bytes;

@@ -329,6 +329,7 @@ impl<P: Policy> Replica<P> {
             change: None,
             low_watermark: Offset::ZERO,
             oldest_record_time: LogTime::ZERO,
+            tiering: None,
             keys: KeyHorizon::default(),
             overload: OverloadLevel::default(),
             expiry_paused: false,

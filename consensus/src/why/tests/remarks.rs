@@ -123,7 +123,8 @@ fn every_runbook_is_named_by_some_explanation() {
         .filter_map(|remark| remark.runbook)
         .collect();
     // The observers know neither lag nor certificates, so alerts on metrics lead to these two.
-    let of_metrics = [Runbook::GroupLagging, Runbook::Certificates];
+    let of_metrics =
+        [Runbook::GroupLagging, Runbook::Certificates, Runbook::ObjectStoreUnavailable, Runbook::ObjectDamaged];
     for page in Runbook::ALL.into_iter().filter(|page| !of_metrics.contains(page)) {
         assert!(named.contains(&page) || of_them.contains(&page), "{page}");
     }

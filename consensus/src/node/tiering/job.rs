@@ -1,0 +1,58 @@
+//! The work that a leader asks its shell to do on the object store.
+
+use quorate_proto::ids::Offset;
+use quorate_proto::internal::tiering_entry::Change;
+use quorate_proto::internal::{Extent, Manifest};
+use quorate_proto::tiering::{JobId, ObjectName};
+
+use crate::partition::RemoteLog;
+
+/// The change to commit after a job, if it has one, or why the job failed. A failed job may have had any part of its
+/// effect, or may still have it later.
+pub type JobResult = Result<Option<Change>, String>;
+
+/// One job. An object that it writes is named with the job's ID.
+#[derive(Clone, Debug)]
+pub enum TieringJob {
+    /// Read [`ObjectName::RECOVERY`], and answer with `Recover`.
+    Recover,
+    /// Write this manifest.
+    WriteManifest(Box<Manifest>),
+    /// Upload entries from this offset on, at most to the end of its local segment, and answer with `Append`.
+    Upload(Offset),
+    /// Write a page of these segments, and answer with `Fold`.
+    Fold(Vec<Extent>),
+    /// Read this page, and answer with `Unfold`.
+    Unfold(Extent),
+    /// Delete these objects.
+    Delete(Vec<ObjectName>),
+    /// List the partition's objects and delete the garbage. Fail if an object of the remote log is missing.
+    Sweep(Sweep),
+}
+
+/// What a sweep must keep (protocol T4).
+#[derive(Clone, Debug)]
+pub struct Sweep {
+    /// The committed objects. The segments in its pages are committed too.
+    pub log: RemoteLog,
+    /// The manifest that describes `log`.
+    pub manifest: ObjectName,
+    /// Objects of this job and of later ones stay. No entry can add an earlier object to the log any more.
+    pub spare_from: JobId,
+}
+
+impl Sweep {
+    /// Whether an object may be deleted. `in_page` says whether the given page of the log lists it.
+    #[must_use]
+    pub fn is_garbage(&self, name: ObjectName, in_page: impl FnOnce(&Extent) -> bool) -> bool {
+        let is_needed = match name {
+            ObjectName::Manifest(_) => name == self.manifest,
+            ObjectName::Segment(base, _) | ObjectName::Page(base, _) => {
+                let extents = self.log.extents();
+                let holder = extents.get(extents.partition_point(|extent| extent.end <= base.get()));
+                holder.is_some_and(|extent| extent.name() == name || (extent.is_page() && in_page(extent)))
+            }
+        };
+        name.job() < self.spare_from && !is_needed
+    }
+}

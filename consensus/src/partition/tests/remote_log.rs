@@ -1,0 +1,136 @@
+//! The remote log (T1, T3), and recovery from a manifest (T5).
+
+use quorate_proto::entry::KeyToResolve;
+use quorate_proto::hash::key_hash;
+use quorate_proto::internal::tiering_entry::Change;
+use quorate_proto::internal::{CommittedOffset, Extent, Manifest, Page};
+use quorate_proto::tiering::JobId;
+
+use super::*;
+
+fn segment(base: u64, end: u64) -> Extent {
+    Extent { base, end, bytes: 100, last_time_us: T0, digest: Bytes::from(vec![7; 32]), ..Extent::default() }
+}
+
+fn apply_bytes(state: &mut Partition, entry: Bytes) -> Applied {
+    state.apply(state.applied().0.next(), Term(3), &EntryView::parse(entry).unwrap()).unwrap()
+}
+
+fn change(state: &mut Partition, change: Change) -> Applied {
+    apply_bytes(state, EntryBuilder::tiering(&change, LogTime(T0 + MINUTE)).unwrap())
+}
+
+fn trim(state: &mut Partition, low: u64) {
+    apply_bytes(state, EntryBuilder::trim(Offset(low), LogTime(T0 + MINUTE)));
+}
+
+fn restored(state: &Partition) -> Partition {
+    Partition::restore("default/orders/0", &state.state_bytes(), Vec::new()).unwrap()
+}
+
+/// A partition with 50 records, of which the first 30 are uploaded in three segments.
+fn uploaded() -> Partition {
+    let mut state = partition();
+    publish(&mut state, (1, 0, 0), &vec![plain("a"); 50]).unwrap();
+    for base in [0, 10, 20] {
+        change(&mut state, Change::Append(segment(base, base + 10)));
+    }
+    state
+}
+
+fn committed(offsets: [(&str, u64); 2]) -> Vec<CommittedOffset> {
+    offsets.map(|(group, offset)| CommittedOffset { group: group.to_owned(), offset }).to_vec()
+}
+
+fn manifest() -> Manifest {
+    let (extents, groups) = (vec![segment(10, 20), segment(20, 30)], committed([("ahead", 44), ("behind", 17)]));
+    Manifest { low_watermark: 15, end: 30, high_watermark: 45, extents, groups, ..Manifest::default() }
+}
+
+#[test]
+fn only_a_segment_that_continues_the_remote_log_is_appended() {
+    let mut state = uploaded();
+    let before = state.remote().clone();
+    for (base, end) in [(20, 30), (25, 40), (31, 40), (30, 30), (30, 51)] {
+        change(&mut state, Change::Append(segment(base, end)));
+        assert_eq!(*state.remote(), before, "{base} to {end}");
+    }
+    change(&mut state, Change::Append(segment(30, 50)));
+    assert_eq!((state.upload_start(), state.remote().bytes()), (Offset(50), 400));
+}
+
+#[test]
+fn the_local_start_only_rises_and_never_passes_the_uploads() {
+    let mut state = uploaded();
+    for (wanted, expected) in [(31, 0), (25, 25), (10, 25), (30, 30)] {
+        change(&mut state, Change::LocalStart(wanted));
+        assert_eq!(state.remote().local_start(), Offset(expected));
+    }
+    assert_eq!(restored(&state).remote(), state.remote());
+}
+
+#[test]
+fn an_upload_that_a_trim_overtook_counts_only_if_it_holds_the_low_watermark() {
+    let mut state = uploaded();
+    trim(&mut state, 40);
+    for (base, end) in [(30, 40), (41, 50)] {
+        change(&mut state, Change::Append(segment(base, end)));
+        assert_eq!((state.remote().end(), state.upload_start()), (None, Offset(40)));
+    }
+    change(&mut state, Change::Append(segment(30, 45)));
+    assert_eq!(state.remote().extents(), [segment(30, 45)]);
+}
+
+#[test]
+fn a_page_replaces_its_segments_until_retention_reaches_it() {
+    let mut state = uploaded();
+    let segments = state.remote().extents()[1..].to_vec();
+    let page = Extent::page_of(JobId::default(), &segments).unwrap();
+    change(&mut state, Change::Fold(page.clone()));
+    change(&mut state, Change::Unfold(Page { segments: segments.clone() }));
+    assert_eq!(state.remote().extents(), [segment(0, 10), page.clone()], "only the oldest extent is unfolded");
+    assert_eq!(state.remote().bytes(), 300);
+    trim(&mut state, 20);
+    change(&mut state, Change::Unfold(Page { segments }));
+    assert_eq!(state.remote().extents(), [segment(20, 30)]);
+    change(&mut state, Change::Fold(page));
+    assert_eq!(state.remote().extents(), [segment(20, 30)], "a trim has overtaken the fold");
+}
+
+#[test]
+fn a_recovered_partition_continues_the_offsets_the_digest_and_the_groups() {
+    let mut state = partition();
+    let applied = change(&mut state, Change::Recover(manifest()));
+    assert_eq!((applied.recovered_to, applied.entry.digest.to_bytes()), (Some(Offset(30)), segment(20, 30).digest));
+    for mut state in [restored(&state), state] {
+        assert_eq!((state.low_watermark(), state.remote().local_start()), (Offset(15), Offset(30)));
+        assert_eq!(state.offsets().committed(), committed([("ahead", 30), ("behind", 17)]));
+        assert_eq!(publish(&mut state, (1, 0, 0), &[plain("a")]).unwrap().base_offset, 30);
+    }
+}
+
+#[test]
+fn a_key_from_before_the_recovery_counts_as_evicted() {
+    let mut state = partition();
+    change(&mut state, Change::Recover(manifest()));
+    for state in [restored(&state), state] {
+        for (created_at, expected) in
+            [(0, KeyStatus::Evicted), (T0, KeyStatus::Evicted), (T0 + HOUR, KeyStatus::Unseen)]
+        {
+            let query = KeyToResolve { key: key_hash(b"k"), created_at: LogTime(created_at) };
+            assert_eq!(state.key_outcome(&query, &KeyIndexResults::new()).unwrap(), expected);
+        }
+    }
+}
+
+#[test]
+fn only_an_unused_partition_is_recovered_and_only_from_a_complete_manifest() {
+    let mut state = partition();
+    assert_eq!(change(&mut state, Change::Recover(Manifest { end: 31, ..manifest() })).recovered_to, None);
+    assert_eq!(change(&mut state, Change::Recover(Manifest::default())).recovered_to, Some(Offset::ZERO));
+    assert_eq!(change(&mut state, Change::Recover(manifest())).recovered_to, None, "it is recovered already");
+    let mut used = partition();
+    publish(&mut used, (1, 0, 0), &[plain("a")]).unwrap();
+    assert_eq!(change(&mut used, Change::Recover(manifest())).recovered_to, None);
+    assert_eq!((used.high_watermark(), used.remote().end()), (Offset(1), None));
+}

@@ -1,0 +1,156 @@
+//! The objects of tiered storage: their IDs, and their names within a partition's folder (protocol T2).
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::ids::{Offset, Term};
+use crate::internal::{Extent, Manifest};
+use crate::time::LogTime;
+use crate::v1::TieringStatus;
+
+/// Identifies a leader's job on the object store, and the object that it writes. A term has one leader, which numbers
+/// its jobs, so no ID occurs twice in a partition. Objects that a recovery has copied have term 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct JobId {
+    /// The leader's term.
+    pub term: Term,
+    /// The job's number within that term.
+    pub sequence: u64,
+}
+
+/// The name of an object, relative to its partition's folder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ObjectName {
+    /// Entries from this offset on, followed by their index.
+    Segment(Offset, JobId),
+    /// A list of segments that starts at this offset.
+    Page(Offset, JobId),
+    /// A description of the partition. The one with the highest ID is the current one.
+    Manifest(JobId),
+}
+
+impl ObjectName {
+    /// The manifest from which a recovered partition starts (protocol T5).
+    pub const RECOVERY: Self = Self::Manifest(JobId { term: Term::ZERO, sequence: 0 });
+
+    /// The job that wrote the object.
+    #[must_use]
+    pub fn job(self) -> JobId {
+        match self {
+            Self::Segment(_, job) | Self::Page(_, job) | Self::Manifest(job) => job,
+        }
+    }
+
+    /// Parses what `Display` writes. `None` for any other text.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (folder, file) = text.split_once('/')?;
+        let numbers: Vec<u64> = file.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
+        let job = |term, sequence| JobId { term: Term(term), sequence };
+        let name = match (folder, numbers.as_slice()) {
+            ("segments", &[base, term, sequence]) => Self::Segment(Offset(base), job(term, sequence)),
+            ("pages", &[base, term, sequence]) => Self::Page(Offset(base), job(term, sequence)),
+            ("manifests", &[term, sequence]) => Self::Manifest(job(term, sequence)),
+            _ => return None,
+        };
+        (name.to_string() == text).then_some(name)
+    }
+}
+
+impl fmt::Display for ObjectName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Segment(base, _) => write!(f, "segments/{:020}-", base.get()),
+            Self::Page(base, _) => write!(f, "pages/{:020}-", base.get()),
+            Self::Manifest(_) => f.write_str("manifests/"),
+        }?;
+        write!(f, "{}-{}", self.job().term.get(), self.job().sequence)
+    }
+}
+
+impl Extent {
+    /// The extent of the page that `job` writes for these consecutive segments. `None` if there are none.
+    #[must_use]
+    pub fn page_of(job: JobId, segments: &[Self]) -> Option<Self> {
+        let (first, last) = (segments.first()?, segments.last()?);
+        Some(Self {
+            term: job.term.get(),
+            sequence: job.sequence,
+            base: first.base,
+            end: last.end,
+            bytes: segments.iter().fold(0, |sum, segment| sum.saturating_add(segment.bytes)),
+            first_time_us: first.first_time_us,
+            last_time_us: last.last_time_us,
+            digest: last.digest.clone(),
+            page_segments: segments.len().try_into().ok()?,
+            ..Self::default()
+        })
+    }
+
+    /// Whether this is the page of exactly these segments.
+    #[must_use]
+    pub fn is_page_of(&self, segments: &[Self]) -> bool {
+        are_consecutive(segments)
+            && !segments.iter().any(Self::is_page)
+            && Self::page_of(self.name().job(), segments).as_ref() == Some(self)
+    }
+
+    /// Whether the object is a page, not a segment.
+    #[must_use]
+    pub fn is_page(&self) -> bool {
+        self.page_segments > 0
+    }
+
+    /// The object's name.
+    #[must_use]
+    pub fn name(&self) -> ObjectName {
+        let name = if self.is_page() { ObjectName::Page } else { ObjectName::Segment };
+        name(Offset(self.base), JobId { term: Term(self.term), sequence: self.sequence })
+    }
+
+    /// The length of a segment's object, including its index.
+    #[must_use]
+    pub fn object_bytes(&self) -> u64 {
+        self.bytes.saturating_add(self.index_bytes.into())
+    }
+}
+
+impl Manifest {
+    /// Whether the extents cover every offset from the low watermark to the end.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        let Some((first, last)) = self.extents.first().zip(self.extents.last()) else {
+            return self.low_watermark == self.end;
+        };
+        (first.base..first.end).contains(&self.low_watermark) && last.end == self.end && are_consecutive(&self.extents)
+    }
+}
+
+impl TieringStatus {
+    /// The age of the oldest record that is not uploaded; zero if there is none.
+    #[must_use]
+    pub fn upload_lag(&self, now: LogTime) -> Duration {
+        now.since(if self.pending_since_us == 0 { now } else { LogTime(self.pending_since_us) })
+    }
+}
+
+fn are_consecutive(extents: &[Extent]) -> bool {
+    extents.iter().all(|extent| extent.base < extent.end) && extents.windows(2).all(|pair| pair[0].end == pair[1].base)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_names_that_quorate_writes_are_parsed() {
+        let job = JobId { term: Term(3), sequence: 12 };
+        for name in [ObjectName::Segment(Offset(7), job), ObjectName::Page(Offset(0), job), ObjectName::RECOVERY] {
+            assert_eq!(ObjectName::parse(&name.to_string()), Some(name));
+        }
+        assert_eq!(ObjectName::Segment(Offset(7), job).to_string(), "segments/00000000000000000007-3-12");
+        for other in ["", "segments/7-3-12", "manifests/3-12.bak", "manifests/+3-12", "notes/3-12"] {
+            assert_eq!(ObjectName::parse(other), None, "{other}");
+        }
+    }
+}
