@@ -39,7 +39,7 @@ impl KafkaError {
             Reason::Forbidden | Reason::Unauthenticated => ResponseError::TopicAuthorizationFailed,
             Reason::TooLarge => ResponseError::MessageTooLarge,
             Reason::BadBatch | Reason::WrongPartition | Reason::InvalidArgument => ResponseError::InvalidRecord,
-            Reason::StorageFull | Reason::Corrupt => ResponseError::KafkaStorageError,
+            Reason::StorageFull | Reason::Corrupt | Reason::ObjectStoreUnavailable => ResponseError::KafkaStorageError,
             _ => ResponseError::NotLeaderOrFollower,
         };
         Self::from_refusal(kind, &refusal)

@@ -8,6 +8,7 @@
 //! | [`read`] | the tail cache and catch-up reads |
 //! | [`node`] | the process: recovery, the event loop around the core, shutdown ([`run_node`]) |
 //! | [`storage`] | segments, idempotency keys, checkpoints, snapshots, scrub |
+//! | [`tiering`] | uploads to the object store, and deletions there |
 //! | [`session`] | the connections to the observers |
 //! | [`supervisor`] | the parent process, which reports exits and restarts the node ([`run_supervisor`]) |
 //!
@@ -21,6 +22,7 @@
 //! | `storage` | writes segments, key runs and checkpoints |
 //! | `keys-in`, `keys-out` | idempotency keys that do not fit in memory |
 //! | `catch-up` (several) | reads records that have left the tail cache |
+//! | `object-store` (several) | all requests to the object store, if one is configured |
 
 pub mod broker;
 pub mod config;
@@ -32,6 +34,7 @@ pub mod read;
 pub mod session;
 pub mod storage;
 pub mod supervisor;
+pub mod tiering;
 
 pub use config::ServerConfig;
 pub use error::ServerError;

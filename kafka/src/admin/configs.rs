@@ -1,7 +1,7 @@
 //! DescribeConfigs, AlterConfigs and IncrementalAlterConfigs.
 //!
-//! Only a topic's retention can be changed. Other settings are accepted if Quorate already does what they ask for, and
-//! refused otherwise.
+//! Only a topic's retention and tiering can be changed. Other settings are accepted if Quorate already does what they
+//! ask for, and refused otherwise.
 
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{DescribeConfigsResourceResult, DescribeConfigsResult};
@@ -27,6 +27,12 @@ pub(super) const REPLICAS: i16 = 3;
 
 const RETENTION_MS: &str = "retention.ms";
 const RETENTION_BYTES: &str = "retention.bytes";
+const REMOTE_STORAGE: &str = "remote.storage.enable";
+const LOCAL_RETENTION_MS: &str = "local.retention.ms";
+const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
+const NO_LIMIT: &str = "-1";
+/// The local copies are kept as long as the records (KIP-405).
+const NO_LOCAL_LIMIT: &str = "-2";
 const ADVERTISED: &str = "advertised.listeners";
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// The settings of every topic.
@@ -91,12 +97,19 @@ fn fixed((name, value): (&'static str, &str)) -> Config {
 }
 
 pub(super) fn of_topic(settings: TopicSettings) -> Vec<Config> {
-    let limit = |name, value: Option<u64>| match value {
-        None | Some(0) => Config { is_read_only: false, ..fixed((name, "-1")) },
-        Some(limit) => Config { name, value: limit.to_string(), source: FROM_TOPIC, is_read_only: false },
+    let changeable = |name, value: Option<String>, default| match value {
+        None => Config { is_read_only: false, ..fixed((name, default)) },
+        Some(value) => Config { name, value, source: FROM_TOPIC, is_read_only: false },
     };
-    let limits = [limit(RETENTION_BYTES, settings.retention_bytes), limit(RETENTION_MS, settings.retention_age_ms)];
-    FIXED.map(fixed).into_iter().chain(limits).collect()
+    let limit = |value: Option<u64>| value.filter(|limit| *limit > 0).map(|limit| limit.to_string());
+    let own = [
+        changeable(RETENTION_BYTES, limit(settings.retention_bytes), NO_LIMIT),
+        changeable(RETENTION_MS, limit(settings.retention_age_ms), NO_LIMIT),
+        changeable(REMOTE_STORAGE, settings.tiered().then(|| "true".to_owned()), "false"),
+        changeable(LOCAL_RETENTION_BYTES, limit(settings.local_retention_bytes), NO_LOCAL_LIMIT),
+        changeable(LOCAL_RETENTION_MS, limit(settings.local_retention_age_ms), NO_LOCAL_LIMIT),
+    ];
+    FIXED.map(fixed).into_iter().chain(own).collect()
 }
 
 /// Converts and validates a topic's settings. A value of `None` restores the default.
@@ -107,14 +120,20 @@ pub(super) fn settings<'a>(
     let mut settings = TopicSettings::default();
     for (name, value) in configs {
         // Quorate's 0 means "no limit", and Kafka's means "keep nothing".
-        let limit = || match value.map(str::parse::<u64>) {
-            _ if value.is_none_or(|value| value == "-1") => Ok(Some(0)),
+        let limit = |default: &str| match value.map(str::parse::<u64>) {
+            _ if value.is_none_or(|value| value == NO_LIMIT || value == default) => Ok(Some(0)),
             Some(Ok(limit @ 1..)) => Ok(Some(limit)),
-            _ => Err(invalid(format!("{name} must be a positive number, or -1 for no limit"))),
+            _ => Err(invalid(format!("{name} must be a positive number, or {default} for no limit"))),
         };
         match (name, FIXED.iter().find(|(known, _)| *known == name)) {
-            (RETENTION_MS, _) => settings.retention_age_ms = limit()?,
-            (RETENTION_BYTES, _) => settings.retention_bytes = limit()?,
+            (RETENTION_MS, _) => settings.retention_age_ms = limit(NO_LIMIT)?,
+            (RETENTION_BYTES, _) => settings.retention_bytes = limit(NO_LIMIT)?,
+            (LOCAL_RETENTION_MS, _) => settings.local_retention_age_ms = limit(NO_LOCAL_LIMIT)?,
+            (LOCAL_RETENTION_BYTES, _) => settings.local_retention_bytes = limit(NO_LOCAL_LIMIT)?,
+            (REMOTE_STORAGE, _) => {
+                let tiered = value.unwrap_or("false").to_ascii_lowercase().parse::<bool>();
+                settings.tiered = Some(tiered.map_err(|_| invalid(format!("{name} must be true or false")))?);
+            }
             (MIN_IN_SYNC, _) if value == Some("1") => {}
             (_, Some((_, actual))) if value.is_none_or(|value| value == *actual) => {}
             (_, Some((_, actual))) => return Err(invalid(format!("Quorate supports only {name}={actual}"))),
@@ -176,7 +195,8 @@ fn describe_broker(call: &Call, id: &str) -> Result<Vec<Config>, KafkaError> {
     Ok(configs)
 }
 
-/// Replaces all settings, so a limit that the request omits is removed.
+/// Removes a retention limit that the request omits. Omitted settings of tiered storage stay, so that a tool which does
+/// not know them cannot stop the uploads.
 pub(crate) async fn alter_configs(call: &Call, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let validate_only = request.validate_only;
     let results = in_order(request.resources, |resource| async move {
@@ -236,5 +256,29 @@ fn topic_name(call: &Call, resource_type: i8, name: &str) -> Result<String, Kafk
     match resource_type {
         TOPIC_RESOURCE => call.full_name(name),
         _ => Err(KafkaError::new(ResponseError::InvalidRequest, "only topics have settings that can be changed")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tiering_settings_are_validated_and_described_in_kafkas_terms() {
+        for (name, value, expected) in [
+            (REMOTE_STORAGE, Some("True"), Some("true")),
+            (REMOTE_STORAGE, None, Some("false")),
+            (REMOTE_STORAGE, Some("yes"), None),
+            (LOCAL_RETENTION_MS, Some("60000"), Some("60000")),
+            (LOCAL_RETENTION_MS, Some("-2"), Some("-2")),
+            (LOCAL_RETENTION_MS, Some("1"), None),
+            (LOCAL_RETENTION_BYTES, Some("1048576"), Some("1048576")),
+            (LOCAL_RETENTION_BYTES, Some("-1"), Some("-2")),
+            (RETENTION_MS, Some("-2"), None),
+        ] {
+            let configs = settings(std::iter::once((name, value))).map(of_topic).unwrap_or_default();
+            let described = configs.iter().find(|config| config.name == name);
+            assert_eq!(described.map(|config| config.value.as_str()), expected, "{name}={value:?}");
+        }
     }
 }

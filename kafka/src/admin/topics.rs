@@ -88,6 +88,7 @@ async fn create_topic(
         };
     }
     let request = &v1::CreateTopicRequest {
+        recovery: None,
         topic,
         partitions,
         operation_id: operation_id(),

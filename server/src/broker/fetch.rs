@@ -159,6 +159,7 @@ impl Broker {
     /// # Errors
     /// `NOT_LEADER`, `NO_LEADER` or `FENCED` if this node does not serve the partition, or stops doing so during the
     /// call. `OFFSET_OUT_OF_RANGE` outside the watermarks. `CORRUPT` or `DEGRADED` if the segments cannot be read.
+    /// `OBJECT_STORE_UNAVAILABLE` or `CORRUPT` if the records are in an object that cannot be read.
     pub async fn fetch(&self, caller: &Caller, request: &FetchRequest) -> Result<FetchResponse, Refusal> {
         if self.backend.publishing_behind.load(Ordering::Relaxed) {
             self.sleep(BACKOFF_DELAY).await;
@@ -212,7 +213,7 @@ impl Broker {
             }
             // A catch-up read returns at least a whole block. Reserve for it first, so that it is not read twice.
             let from_segments = matches!(tail, TailRead::Miss);
-            let may_overflow = from_segments && !reservation.fits(requested);
+            let may_overflow = from_segments && !reservation.fits(requested) && offset >= view.local_start();
             let block = if may_overflow { requested.min(catch_up.min_read_bytes(view.storage_id, offset)) } else { 0 };
             if oversize_reserved.is_none() && !reservation.fits(block) {
                 drop(reservation);
@@ -283,11 +284,28 @@ impl Broker {
             TailRead::Hit(bytes, next) => Ok(Some(BatchRead { length: bytes.len(), buffers: vec![bytes], next })),
             TailRead::Empty => Ok(None),
             // Segments hold only applied records, so the read may safely pass the high watermark that was sampled.
-            TailRead::Miss => {
-                let read = self.backend.catch_up.read(view.storage_id, offset, limit).await;
-                read.map_err(|error| read_failed(view, offset, &error))
+            TailRead::Miss => self.read_stored(view, offset, Some(limit)).await,
+        }
+    }
+
+    /// Reads from the segments or from the object store. Without a `limit`, reads only one batch.
+    async fn read_stored(
+        &self,
+        view: &PartitionView,
+        offset: Offset,
+        limit: Option<ReadLimit>,
+    ) -> Result<Option<BatchRead>, Refusal> {
+        if offset >= view.local_start() {
+            let read = match limit {
+                Some(limit) => self.backend.catch_up.read(view.storage_id, offset, limit).await,
+                None => self.backend.catch_up.read_one(view.storage_id, offset).await,
+            };
+            // Otherwise the segment was deleted after the view was sampled.
+            if !matches!(read, Err(StorageError::BelowFirst { .. })) {
+                return read.map_err(|error| unreadable(view, &format!("at {offset}"), &error));
             }
         }
+        self.read_remote(view, offset, limit).await?.map(Some).ok_or_else(|| out_of_range(view, offset, view.view()))
     }
 
     /// Reads the batch that holds `offset`, from the tail cache or the segments. The caller checks the fence afterwards.
@@ -295,21 +313,10 @@ impl Broker {
         let stored = match view.read(offset, 1, 0).1 {
             TailRead::Hit(bytes, _) => Some(bytes),
             TailRead::Empty => None,
-            TailRead::Miss => {
-                let read = self.backend.catch_up.read_one(view.storage_id, offset).await;
-                read.map_err(|error| read_failed(view, offset, &error))?.and_then(|mut read| read.buffers.pop())
-            }
+            TailRead::Miss => self.read_stored(view, offset, None).await?.and_then(|mut read| read.buffers.pop()),
         };
         let stored = stored.ok_or_else(|| out_of_range(view, offset, view.view()))?;
         Ok(StoredBatchView::parse(&stored).map_err(|bad| corrupt_batch(view, &bad))?.0)
-    }
-}
-
-fn read_failed(view: &PartitionView, offset: Offset, error: &StorageError) -> Refusal {
-    match error {
-        // Retention deleted the segment after the view was sampled.
-        StorageError::BelowFirst { .. } => out_of_range(view, offset, view.view()),
-        error => unreadable(view, &format!("at {offset}"), error),
     }
 }
 

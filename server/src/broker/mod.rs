@@ -37,6 +37,7 @@ mod outcome;
 mod producer;
 mod publish;
 mod refusals;
+mod remote;
 mod request;
 
 #[cfg(test)]
@@ -61,11 +62,11 @@ pub use offsets::{ListedOffset, OffsetSpec};
 pub use outcome::{KeyOutcome, KeyQuery, ResolveRequest};
 pub use publish::{PublishRequest, Publisher, REQUEST_OVERHEAD};
 pub use quorate_consensus::node::effect::ProducerReport;
-pub(crate) use refusals::unreadable;
+pub(crate) use refusals::{store_unavailable, unreadable};
 pub use request::{Caller, PartitionRef};
 
 use crate::limits::{ByteSemaphore, ClientLimits, Connection, QuotaAccounts, ResponseBudget};
-use crate::read::catch_up::CatchUpReader;
+use crate::read::catch_up::{CatchUpReader, RemoteReader};
 use crate::read::partition_view::{PartitionView, PartitionViews};
 use crate::storage::StorageHandle;
 
@@ -83,6 +84,8 @@ pub struct Backend {
     pub storage: StorageHandle,
     /// Reads records that have left the tail cache.
     pub catch_up: Arc<CatchUpReader>,
+    /// Reads records that are only in the object store.
+    pub remote: Arc<RemoteReader>,
     /// The clock that the fence is checked against (protocol F1).
     pub clock: Arc<dyn Clock>,
     /// True while fetches are delayed in favour of publishes.
@@ -215,7 +218,7 @@ impl Broker {
     }
 
     /// Checks that this node serves the partition now (protocol F1).
-    fn check_serving(&self, view: &PartitionView) -> Result<(), Refusal> {
+    pub(crate) fn check_serving(&self, view: &PartitionView) -> Result<(), Refusal> {
         self.check_fence(view, view.view().term)
     }
 

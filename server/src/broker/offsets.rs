@@ -7,6 +7,7 @@ use quorate_proto::time::LogTime;
 
 use super::core_request::CoreRequest;
 use super::refusals::unreadable;
+use super::remote::offset_before;
 use super::request::{Caller, PartitionRef};
 use super::Broker;
 
@@ -37,6 +38,7 @@ impl Broker {
     ///
     /// # Errors
     /// `NOT_LEADER`, `NO_LEADER` or `FENCED`; `BUSY`; `CORRUPT` or `DEGRADED` if the segments cannot be read.
+    /// `OBJECT_STORE_UNAVAILABLE` or `CORRUPT` if a lookup by time needs an object that cannot be read.
     pub async fn list_offset(
         &self,
         caller: &Caller,
@@ -55,13 +57,15 @@ impl Broker {
             OffsetSpec::AtTime(time) => {
                 let found = storage.offset_at(view.storage_id, time).await;
                 let found = found.map_err(|error| unreadable(&view, &format!("at time {} µs", time.0), &error))?;
+                let found = self.remote_offset_at(&view, time, found).await?;
                 let state = view.view();
                 found.min(state.high_watermark.max(latest)).max(state.low_watermark)
             }
             OffsetSpec::LastBytes(bytes) => {
                 let found = storage.offset_of_last(view.storage_id, bytes).await;
-                let found = found.map_err(|error| unreadable(&view, &format!("in the last {bytes} bytes"), &error))?;
-                found.min(latest).max(view.view().low_watermark)
+                let (found, earlier_bytes) =
+                    found.map_err(|error| unreadable(&view, &format!("in the last {bytes} bytes"), &error))?;
+                offset_before(&view.remote(), found, earlier_bytes).min(latest).max(view.view().low_watermark)
             }
         };
         self.check_fence(&view, term)?;

@@ -21,6 +21,8 @@ use crate::read::partition_view::PartitionView;
 
 /// An outcome waits at most this long for [`KeyOutcome::committed_at`] to be read from disk.
 const DETAILS_TIMEOUT: Duration = Duration::from_millis(100);
+/// The same for a record in the object store, which takes up to three requests.
+const REMOTE_DETAILS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The age of a lag is reported as unknown if its record takes longer than this to read.
 const LOG_TIME_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -105,7 +107,8 @@ impl Broker {
 
     async fn committed_at(&self, view: &PartitionView, report: &KeyReport) -> Option<(Term, LogTime)> {
         let KeyStatus::Committed(offset, _) = report.outcome else { return None };
-        let prefix = self.prefix_at(view, offset, DETAILS_TIMEOUT).await?;
+        let timeout = if offset < view.local_start() { REMOTE_DETAILS_TIMEOUT } else { DETAILS_TIMEOUT };
+        let prefix = self.prefix_at(view, offset, timeout).await?;
         Some((prefix.epoch, prefix.log_time))
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_consensus::node::recovering_refusal;
 use quorate_host::security::Access;
 use quorate_proto::control::Role;
 use quorate_proto::ids::NodeId;
@@ -50,6 +51,9 @@ pub(super) fn not_serving(node: NodeId, view: &PartitionView) -> Refusal {
         return Refusal::new(Reason::UnknownTopic, "the topic was deleted", view.subject(), action)
             .retry_after(LEADERSHIP_DELAY);
     }
+    if state.role == Role::Leader && state.recovering {
+        return recovering_refusal(&view.assignment);
+    }
     if state.role == Role::Leader {
         let what = "the leader is fenced: no quorum contact or no valid lease";
         let action = "retry after the delay, or refresh the routes to find the new leader";
@@ -83,4 +87,13 @@ pub(crate) fn unreadable(view: &PartitionView, position: &str, error: &StorageEr
         Refusal::new(Reason::Degraded, format!("the storage cannot be read: {error}"), subject, action)
     };
     refusal.retry_after(STORAGE_DELAY)
+}
+
+/// Reports that a read of the object store has failed, and may succeed later.
+pub(crate) fn store_unavailable(view: &PartitionView, cause: impl ToString) -> Refusal {
+    let action = format!(
+        "retry after the delay; records from offset {} on do not need the object store",
+        view.local_start().get()
+    );
+    Refusal::new(Reason::ObjectStoreUnavailable, cause.to_string(), view.subject(), action).retry_after(STORAGE_DELAY)
 }

@@ -7,6 +7,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_bucket::{Bucket, BucketError};
+use quorate_consensus::node::tiering::TieringLimits;
 use quorate_consensus::node::NodeLimits;
 use quorate_consensus::space::DiskThresholds;
 use quorate_consensus::timing::Timing;
@@ -178,6 +180,14 @@ pub struct ServerConfig {
     pub storage_queue_bytes: Option<u64>,
     /// A new segment starts once the current one reaches this size.
     pub segment_bytes: u64,
+    /// The store for tiered topics: `s3://BUCKET/PREFIX` or `file:///FOLDER`. It must be the same on all data nodes.
+    pub object_store_url: Option<String>,
+    /// A tiered partition seals and uploads its segment once the first record in it is this old.
+    pub upload_interval_s: u64,
+    /// Rate limit for all uploads together. While publishing is behind, they get at most 16 MiB/s.
+    pub upload_bytes_per_second: u64,
+    /// Pause between two searches for orphaned and missing objects in the object store.
+    pub object_store_sweep_interval_s: u64,
     /// Below this much free disk space, publishes are refused and leaders are handed off (protocol B5).
     pub disk_soft_bytes: u64,
     /// Below this much free disk space, no entry with records is appended.
@@ -253,6 +263,10 @@ impl Default for ServerConfig {
             node_keys_max: None,
             storage_queue_bytes: None,
             segment_bytes: 64 << 20,
+            object_store_url: None,
+            upload_interval_s: TieringLimits::default().roll_interval.as_secs(),
+            upload_bytes_per_second: 256 << 20,
+            object_store_sweep_interval_s: TieringLimits::default().sweep_interval.as_secs(),
             disk_soft_bytes: thresholds.soft_bytes,
             disk_hard_bytes: thresholds.hard_bytes,
             disk_soft_inodes: thresholds.soft_inodes,
@@ -318,6 +332,17 @@ impl ServerConfig {
         if self.segment_bytes < 1 << 16 {
             errors.push("segment_bytes must be at least 64 KiB".to_owned());
         }
+        if self.upload_bytes_per_second < 1 << 16 {
+            errors.push("upload_bytes_per_second must be at least 64 KiB".to_owned());
+        }
+        for (name, seconds) in [
+            ("upload_interval_s", self.upload_interval_s),
+            ("object_store_sweep_interval_s", self.object_store_sweep_interval_s),
+        ] {
+            if !(1..=7 * 86_400).contains(&seconds) {
+                errors.push(format!("{name} must be from 1 to 604800 (7 days)"));
+            }
+        }
         if self.scrub_interval_s == 0 {
             errors.push("scrub_interval_s must be at least 1".to_owned());
         }
@@ -382,6 +407,13 @@ impl ServerConfig {
         self.tls.load(Identity::node(self.cluster(), self.node()), &advertised).map_err(ServerError::Config)
     }
 
+    /// Opens this cluster's folder in the object store, if one is configured. [`Self::validate`] does not check the URL,
+    /// because a node must start without its store.
+    #[must_use]
+    pub fn object_store(&self) -> Option<Result<Bucket, BucketError>> {
+        Some(Bucket::open(self.object_store_url.as_ref()?).map(|bucket| bucket.folder(self.cluster())))
+    }
+
     /// The protocol's timeouts and intervals.
     #[must_use]
     pub fn timing(&self) -> Timing {
@@ -408,6 +440,11 @@ impl ServerConfig {
                 WalSize::Production => NodeLimits::default().node_retained_log_bytes,
                 // A quarter of the WAL. Above its size limit, raft-engine has to rewrite the live entries.
                 WalSize::Dev => 16 << 20,
+            },
+            tiering: TieringLimits {
+                roll_interval: Duration::from_secs(self.upload_interval_s),
+                sweep_interval: Duration::from_secs(self.object_store_sweep_interval_s),
+                ..TieringLimits::default()
             },
             ..NodeLimits::default()
         }

@@ -3,7 +3,7 @@
 //! ```text
 //!   listener ─► security ─► router ─┬─► publish, subscribe, fetch   streaming and zero-copy calls
 //!                                   └─► log, offsets                unary calls, through tonic's generated service
-//!                        └► replica                                 `Verify`
+//!                        └► replica, verify_remote                  `Verify`
 //! ```
 //! `identity` says what the security layer requires of each call.
 //! `convert` maps between wire messages and the broker's types. `decoder` reads requests within the memory budget, and
@@ -21,6 +21,7 @@ mod record_count;
 mod replica;
 mod router;
 mod subscribe;
+mod verify_remote;
 
 #[cfg(test)]
 mod tests;

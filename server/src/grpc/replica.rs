@@ -21,10 +21,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
+use super::verify_remote::RemoteVerification;
 use super::{convert, identity};
-use crate::broker::{unreadable, Broker, Caller};
+use crate::broker::{store_unavailable, unreadable, Broker, Caller};
 use crate::read::partition_view::PartitionView;
 use crate::storage::{Fault, Finding, FlushedFiles, Scrubber, StorageError, StorageHandle, VerifyRange};
+use crate::tiering::ObjectStore;
 
 /// Longest wait for records that were not applied yet.
 const MAX_WAIT: Duration = Duration::from_secs(30);
@@ -51,6 +53,7 @@ pub(super) type Server = ReplicaServer<ReplicaService>;
 pub struct ReplicaService {
     broker: Arc<Broker>,
     storage: StorageHandle,
+    store: ObjectStore,
     disk: DiskId,
     scrubber: Scrubber,
     config: EffectiveConfig,
@@ -64,11 +67,12 @@ impl ReplicaService {
     pub fn new(
         broker: Arc<Broker>,
         storage: StorageHandle,
+        store: ObjectStore,
         disk: DiskId,
         scrubber: Scrubber,
         config: EffectiveConfig,
     ) -> Self {
-        Self { broker, storage, disk, scrubber, config, exclusive: Arc::new(Semaphore::new(1)) }
+        Self { broker, storage, store, disk, scrubber, config, exclusive: Arc::new(Semaphore::new(1)) }
     }
 
     async fn begin(
@@ -97,9 +101,10 @@ impl ReplicaService {
             end_offset: stored.as_ref().map_or(0, |stored| stored.next.get()),
         };
         let (out, responses) = mpsc::channel(RESPONSE_QUEUE_LEN);
-        let range = verify_range(request, stored.as_ref());
+        let range = verify_range(request, view.local_start(), stored.as_ref());
         let mut reporter = Reporter::new(out, identity, permit, request.bytes_per_second);
         match (stored, damage) {
+            _ if request.remote => self.spawn_remote_verification(view, reporter)?,
             (Some(stored), _) => self.spawn_verification(view, stored, range, reporter)?,
             (None, what) => {
                 reporter.next.faults.push(v1::ReplicaFault {
@@ -111,6 +116,21 @@ impl ReplicaService {
             }
         }
         Ok(ReceiverStream::new(responses))
+    }
+
+    /// Only the serving leader knows for certain which objects must exist.
+    fn spawn_remote_verification(&self, view: Arc<PartitionView>, reporter: Reporter) -> Result<(), Refusal> {
+        self.broker.check_serving(&view)?;
+        let (folder, runtime) =
+            self.store.partition(&view.assignment).map_err(|error| store_unavailable(&view, error))?;
+        let Reporter { out, next, bytes_per_second, _permit: permit, .. } = reporter;
+        let verification =
+            RemoteVerification { broker: Arc::clone(&self.broker), view, folder, bytes_per_second, out, next };
+        runtime.spawn(async move {
+            verification.run().await;
+            drop(permit);
+        });
+        Ok(())
     }
 
     /// Verifies on a new thread, which ends with the call.
@@ -160,9 +180,9 @@ impl ReplicaService {
     }
 }
 
-/// A verification from the low watermark also covers the idempotency keys.
+/// A verification of all local records also covers the idempotency keys.
 fn includes_keys(range: &VerifyRange, view: &PartitionView) -> bool {
-    range.from <= view.view().low_watermark
+    range.from <= view.local_start()
 }
 
 /// Returns the faults, or `None` if the client has gone away.
@@ -178,7 +198,7 @@ fn read_back(
         Finding::Progress(bytes) => reporter.on_read(bytes),
         Finding::Fault(fault) => {
             // A file that retention has deleted meanwhile is not a fault (protocol W6).
-            if !fault.missing || fault.to > view.view().low_watermark {
+            if !fault.missing || fault.to > view.local_start() {
                 faults.push(fault);
             }
             ControlFlow::Continue(())
@@ -191,10 +211,10 @@ fn read_back(
     read.is_continue().then_some(faults)
 }
 
-fn verify_range(request: &v1::VerifyRequest, stored: Option<&FlushedFiles>) -> VerifyRange {
+fn verify_range(request: &v1::VerifyRequest, local_start: Offset, stored: Option<&FlushedFiles>) -> VerifyRange {
     let (from, end) = (Offset(request.from_offset), stored.map_or(Offset(request.to_offset), |stored| stored.next));
     let to = Offset(request.to_offset).non_zero().map_or(end, |to| to.min(end));
-    VerifyRange { from: from.min(to), to, digest_interval: request.digest_interval }
+    VerifyRange { from: from.max(local_start).min(to), to, digest_interval: request.digest_interval }
 }
 
 fn replaced(view: &PartitionView) -> Refusal {

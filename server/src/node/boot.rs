@@ -9,6 +9,7 @@ use quorate_consensus::node::{NodeConfig, NodeCore, NodeEvent};
 use quorate_consensus::replica::ObserverLoss;
 use quorate_host::clock::{Clock, SystemClock};
 use quorate_host::config::EffectiveConfig;
+use quorate_host::copy_throttle::CopyThrottle;
 use quorate_host::data_dir::{DataDir, NodeKind};
 use quorate_host::event_loop::Mailbox;
 use quorate_host::listen::ConnectionUsage;
@@ -18,7 +19,6 @@ use quorate_host::tls::NodeTls;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
 use quorate_proto::control::{Hello, Shard};
 use quorate_proto::ids::{DirectoryVersion, NodeId};
-use tokio::runtime::Handle;
 
 use super::directory_backup::{self, DirectoryBackup};
 use super::events::{self, PeerEvents, ShellEvent, WalEvents};
@@ -30,16 +30,18 @@ use super::shell::{
     DiskMonitor, HostedReplicas, Lifecycle, LiveSettings, ObserverSessions, PendingRequests, Phase, ProcessDuties,
     ReadThrottle, Shell, StatusBoard,
 };
+use super::threads::Runtimes;
 use crate::broker::{Backend, Broker};
 use crate::config::{ObserverLossSetting, ReadMode, ServerConfig};
 use crate::error::ServerError;
 use crate::grpc::ReplicaService;
-use crate::read::catch_up::{CatchUpReader, Throttle};
+use crate::read::catch_up::{CatchUpReader, RemoteReader, Throttle};
 use crate::storage::{
     self, IncomingTransfers, KeyIndex, ScrubSettings, SnapshotReceiver, StagingLimits, Storage, StorageIds,
     StorageSettings, StorageThreads,
 };
 use crate::supervisor::{ENV_SUPERVISOR_HASH, INCARNATION_LINE};
+use crate::tiering::{JobRunner, ObjectStore, TopicPurger};
 
 /// The exit status that the supervisor reports after a panic: SIGABRT.
 const PANIC_EXIT_STATUS: i32 = -6;
@@ -55,14 +57,14 @@ pub(super) struct Node {
     pub data_dir: DataDir,
 }
 
-/// Builds the node. Call it on the primary shard's runtime. The connections to peers run on `peer_io`.
+/// Builds the node. Call it on the primary shard's runtime.
 pub(super) fn boot(
     config: &ServerConfig,
     effective: EffectiveConfig,
     tls: Option<NodeTls>,
     security: Security,
     client_connections: ConnectionUsage,
-    peer_io: &Handle,
+    runtimes: &Runtimes,
 ) -> Result<Node, ServerError> {
     let no_thread = |error| ServerError::io("cannot start a thread", error);
     let ballast_released =
@@ -113,6 +115,8 @@ pub(super) fn boot(
     let scrubber = storage::start_scrub(storage.clone(), scrub, on_wal_damage).map_err(no_thread)?;
     let catch_up =
         Arc::new(CatchUpReader::start(storage.clone(), Arc::clone(&clock), &config.catch_up()).map_err(no_thread)?);
+    let (store, uploads) = (ObjectStore::open(config, runtimes.object_store()), Arc::<CopyThrottle>::default());
+    let tiering = JobRunner::new(store.clone(), storage.clone(), Arc::clone(&uploads), config.threads().catch_up);
 
     // Connect to the peers.
     let peer_sink = |shard| -> Arc<dyn PeerSink> {
@@ -143,7 +147,13 @@ pub(super) fn boot(
     let (client_limits, board) = (config.client_limits(), StatusBoard::new(shard_count));
     let process = ProcessDuties {
         observers: ObserverSessions::new(client_connections),
-        read_throttle: ReadThrottle::new(throttle, Arc::clone(&catch_up), Arc::clone(&transport.copy_throttle)),
+        read_throttle: ReadThrottle::new(
+            throttle,
+            Arc::clone(&catch_up),
+            Arc::clone(&transport.copy_throttle),
+            (uploads, config.upload_bytes_per_second),
+        ),
+        purger: TopicPurger::start(&store, config.limits().tiering.sweep_interval),
         settings: LiveSettings::new(config.clone(), effective.clone(), client_limits.clone()),
         disk: DiskMonitor::new(gauge, space_level, verdict),
         lifecycle: Lifecycle::new(config.drain_timeout(), config.shutdown_timeout()),
@@ -161,6 +171,7 @@ pub(super) fn boot(
         core: Box::new(post.clone()),
         views: replicas.views(),
         storage: storage.clone(),
+        remote: RemoteReader::new(store.clone(), Arc::clone(&catch_up)),
         catch_up,
         clock: Arc::clone(&clock),
         publishing_behind: process.read_throttle.publishing_behind(),
@@ -171,12 +182,14 @@ pub(super) fn boot(
     let mut process = Some(Box::new(process));
     let shell = |(core, effects): (NodeCore, _)| {
         let mut shell = Shell {
-            transport: Transport::new(transport.clone(), peer_sink(core.config().shard)).on_runtime(peer_io.clone()),
+            transport: Transport::new(transport.clone(), peer_sink(core.config().shard))
+                .on_runtime(runtimes.peer_io().clone()),
             core,
             clock: Arc::clone(&clock),
             wal: Arc::clone(&wal),
             requests: PendingRequests::default(),
             replicas: replicas.for_another_shard(),
+            tiering: Arc::clone(&tiering),
             mailboxes: post.clone(),
             board: board.clone(),
             metrics: NodeMetrics::register(),
@@ -194,7 +207,8 @@ pub(super) fn boot(
 
     let peer_sink = peer_sink(Shard::default());
     let broker = Arc::new(Broker::new(backend, client_limits));
-    let replica = ReplicaService::new(Arc::clone(&broker), storage, data_dir.identity().disk, scrubber, effective);
+    let replica =
+        ReplicaService::new(Arc::clone(&broker), storage, store, data_dir.identity().disk, scrubber, effective);
     let services = Services { broker, lag_samples, replica, transport, peer_sink, snapshot_receiver };
     Ok(Node { post, shards, services, storage_threads, data_dir })
 }

@@ -54,7 +54,8 @@ pub fn run_node(loaded: LoadedConfig<ServerConfig>, serve_kafka: fn(KafkaListene
     telemetry::init_logs(&target, &config.log_filter, config.log_format)
         .map_err(|e| ServerError::Config(e.to_string()))?;
     raise_open_file_limit();
-    let runtimes = Runtimes::start(config.threads()).map_err(|e| ServerError::io("cannot start the threads", e))?;
+    let runtimes = Runtimes::start(config.threads(), config.object_store_url.is_some())
+        .map_err(|e| ServerError::io("cannot start the threads", e))?;
     let result = runtimes.main.block_on(run(config, effective, &runtimes, serve_kafka));
     runtimes.shut_down();
     if let Err(error) = &result {
@@ -90,7 +91,7 @@ async fn run(
         tokio::spawn(telemetry::monitor_certificates(tls.clone()));
     }
     let boot::Node { post, mut shards, services, storage_threads, mut data_dir } =
-        boot::boot(&config, effective, tls.clone(), security.clone(), clients.usage(), peer_io)?;
+        boot::boot(&config, effective, tls.clone(), security.clone(), clients.usage(), runtimes)?;
     let (mailbox, mut primary) = shards.remove(0);
     let others = shards.into_iter().map(|(mailbox, shell)| ShardThread::start(mailbox, shell));
     let others = others.collect::<Result<Vec<_>, _>>().map_err(|e| ServerError::io("cannot start a shard", e))?;

@@ -49,7 +49,7 @@ pub struct CheckedPartition {
     pub group: GroupId,
     /// The replica.
     pub replica: ReplicaId,
-    /// The low watermark.
+    /// The first offset that is kept locally.
     pub first: Offset,
     /// The offset after the last checkpointed record.
     pub end: Offset,
@@ -209,7 +209,7 @@ impl Replica {
         let stored = match checkpoint.map(|stored| Checkpoint::from_bytes(stored, &folder)) {
             Some(Ok(checkpoint)) => {
                 let stored = FlushedFiles::from_checkpoint(&folder, &checkpoint);
-                (first, end) = (checkpoint.low_watermark(), stored.next);
+                (first, end) = (checkpoint.local_start(), stored.next);
                 Some(stored)
             }
             Some(Err(error)) => {

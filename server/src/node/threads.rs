@@ -17,6 +17,10 @@ pub(super) const TICK: Duration = Duration::from_millis(10);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The threads that read and write snapshots.
 const SNAPSHOT_THREADS: usize = 8;
+/// The threads that read segments for uploads, resolve host names, and access a `file://` store.
+const OBJECT_STORE_BLOCKING_THREADS: usize = 64;
+/// Under CPU contention, the object store's threads get a tenth of a normal thread's share.
+const OBJECT_STORE_NICE: i32 = 10;
 
 /// Clients and peers have separate threads, so that no client can delay a heartbeat.
 pub(super) struct Runtimes {
@@ -24,10 +28,11 @@ pub(super) struct Runtimes {
     pub main: Runtime,
     client_io: Runtime,
     peer_io: Option<Runtime>,
+    object_store: Option<Runtime>,
 }
 
 impl Runtimes {
-    pub fn start(counts: ThreadCounts) -> io::Result<Self> {
+    pub fn start(counts: ThreadCounts, has_object_store: bool) -> io::Result<Self> {
         let pool = |name: &str, threads| {
             let mut builder = Builder::new_multi_thread();
             builder.worker_threads(threads).thread_name(name).enable_all();
@@ -35,7 +40,18 @@ impl Runtimes {
         };
         let peer_io =
             (counts.peer > 0).then(|| pool("peer-io", counts.peer).max_blocking_threads(SNAPSHOT_THREADS).build());
+        let object_store = has_object_store.then(|| {
+            // On Linux this affects only the calling thread. If it fails, the rate limits still apply.
+            let lower_priority = || {
+                let _ = rustix::process::setpriority_process(None, OBJECT_STORE_NICE);
+            };
+            pool("object-store", counts.catch_up)
+                .max_blocking_threads(OBJECT_STORE_BLOCKING_THREADS)
+                .on_thread_start(lower_priority)
+                .build()
+        });
         Ok(Self {
+            object_store: object_store.transpose()?,
             main: Builder::new_current_thread().enable_all().max_blocking_threads(SNAPSHOT_THREADS).build()?,
             client_io: pool("client-io", counts.client).build()?,
             peer_io: peer_io.transpose()?,
@@ -50,8 +66,14 @@ impl Runtimes {
         self.peer_io.as_ref().unwrap_or(&self.main).handle()
     }
 
+    pub fn object_store(&self) -> Option<&Handle> {
+        self.object_store.as_ref().map(Runtime::handle)
+    }
+
     /// Only connections and abandoned blocking reads remain by now.
     pub fn shut_down(self) {
+        // An interrupted upload is repeated by the next leader.
+        self.object_store.into_iter().for_each(Runtime::shutdown_background);
         let all = [Some(self.client_io), self.peer_io, Some(self.main)];
         all.into_iter().flatten().for_each(|runtime| runtime.shutdown_timeout(SHUTDOWN_TIMEOUT));
     }

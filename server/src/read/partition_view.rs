@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
 use bytes::Bytes;
 use quorate_consensus::node::effect::{AppliedEntry, StoredBatch, View};
+use quorate_consensus::partition::RemoteLog;
 use quorate_proto::control::{Assignment, Role};
 use quorate_proto::ids::{GroupId, Offset, Term};
 use quorate_proto::time::BootTime;
@@ -34,6 +35,7 @@ pub struct PartitionView {
 #[derive(Debug, Default)]
 struct State {
     view: View,
+    remote: RemoteLog,
     tail: VecDeque<CachedBatch>,
     tail_bytes: u64,
 }
@@ -175,6 +177,24 @@ impl PartitionView {
         self.changed.notify_waiters();
     }
 
+    /// The records that are in the object store.
+    #[must_use]
+    pub fn remote(&self) -> RemoteLog {
+        self.state().remote.clone()
+    }
+
+    /// Publishes a new remote log. Call it before any segment that it replaces is deleted (protocol T3).
+    pub fn set_remote(&self, remote: RemoteLog) {
+        self.state().remote = remote;
+    }
+
+    /// The first offset that the segments must hold.
+    #[must_use]
+    pub fn local_start(&self) -> Offset {
+        let state = self.state();
+        state.remote.local_start().max(state.view.low_watermark)
+    }
+
     /// Caches applied entries. Only leaders cache, because followers serve no reads.
     pub fn append(&self, entries: &[AppliedEntry]) {
         let mut state = self.state();
@@ -251,7 +271,7 @@ impl PartitionView {
     #[must_use]
     pub fn serves(&self, now: BootTime, term: Term) -> bool {
         let view = self.view();
-        view.role == Role::Leader && view.term == term && !view.deleted && now < self.serve_until()
+        view.role == Role::Leader && view.term == term && !view.deleted && !view.recovering && now < self.serve_until()
     }
 }
 
@@ -314,6 +334,7 @@ mod tests {
         let assignment = Assignment {
             partition_count: 1,
             partitioner: quorate_proto::slot::Partitioner::Xxh3,
+            recovered: false,
             group: GroupId(7),
             replica: ReplicaId(1),
             topic: "default/t".into(),

@@ -61,6 +61,15 @@ struct StateSummary {
     low_watermark: u64,
     #[prost(bytes = "bytes", tag = "7")]
     digest: Bytes,
+    #[prost(message, optional, tag = "23")]
+    remote: Option<RemoteSummary>,
+}
+
+/// The field of `RemoteLogState` that the storage needs.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct RemoteSummary {
+    #[prost(uint64, tag = "2")]
+    pub local_start: u64,
 }
 
 /// One checkpoint, as stored.
@@ -162,9 +171,10 @@ impl Checkpoint {
         Digest::from_slice(&StateSummary::decode(self.state.clone()).ok()?.digest)
     }
 
-    /// The state machine's low watermark.
+    /// The first offset that the segments must hold. Earlier records have expired, or are in the object store.
     #[must_use]
-    pub fn low_watermark(&self) -> Offset {
-        Offset(StateSummary::decode(self.state.clone()).map_or(0, |state| state.low_watermark))
+    pub fn local_start(&self) -> Offset {
+        let state = StateSummary::decode(self.state.clone()).unwrap_or_default();
+        Offset(state.low_watermark.max(state.remote.unwrap_or_default().local_start))
     }
 }

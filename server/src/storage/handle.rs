@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_consensus::node::effect::AppliedEntry;
+use quorate_consensus::partition::Digest;
 use quorate_proto::control::Shard;
 use quorate_proto::ids::{GroupId, LogIndex, Offset, ReplicaId, Term};
 use quorate_proto::key_run::KeyRun;
@@ -56,7 +57,8 @@ pub(super) enum Command {
     PurgeAbandoned { group: GroupId },
     DeleteOldGenerations { group: GroupId },
     CheckpointDurable { group: GroupId, index: LogIndex },
-    Survey { group: GroupId, low: Offset },
+    Survey { group: GroupId, low: Offset, upload_start: Offset },
+    StartAt { group: GroupId, offset: Offset, digest: Digest },
     Roll { group: GroupId },
     Remove { group: GroupId },
     DurableFiles { reply: Sender<Vec<(GroupId, Vec<SnapshotFile>)>> },
@@ -72,7 +74,7 @@ pub(super) enum Read {
     KeyRuns { reply: Sender<Result<(PathBuf, Vec<FileLength>), StorageError>> },
     ReusableSegments { reply: Sender<Result<ReusableSegments, StorageError>> },
     OffsetAt { time: LogTime, reply: oneshot::Sender<Result<Offset, StorageError>> },
-    OffsetOfLast { bytes: u64, reply: oneshot::Sender<Result<Offset, StorageError>> },
+    OffsetOfLast { bytes: u64, reply: oneshot::Sender<Result<(Offset, u64), StorageError>> },
 }
 
 /// The sending end of one storage thread's queue.
@@ -212,8 +214,13 @@ impl StorageHandle {
     }
 
     /// Measures the segments for retention, given the low watermark `low`. The thread answers with `Surveyed`.
-    pub fn survey(&self, group: GroupId, low: Offset) {
-        self.send(group, Command::Survey { group, low });
+    pub fn survey(&self, group: GroupId, low: Offset, upload_start: Offset) {
+        self.send(group, Command::Survey { group, low, upload_start });
+    }
+
+    /// Makes the first segment of an empty group start at `offset`, with this digest (protocol T5).
+    pub fn start_at(&self, group: GroupId, offset: Offset, digest: Digest) {
+        self.send(group, Command::StartAt { group, offset, digest });
     }
 
     /// Starts a new segment for later appends.
@@ -313,11 +320,12 @@ impl StorageHandle {
         response.await.unwrap_or(Err(StorageError::Stopped))
     }
 
-    /// Approximately the offset at which the newest `bytes` of the group's segments begin.
+    /// Approximately the offset at which the newest `bytes` of the group's segments begin, and how many of them are
+    /// before the first segment.
     ///
     /// # Errors
     /// As [`Self::segment`].
-    pub async fn offset_of_last(&self, group: GroupId, bytes: u64) -> Result<Offset, StorageError> {
+    pub async fn offset_of_last(&self, group: GroupId, bytes: u64) -> Result<(Offset, u64), StorageError> {
         let (reply, response) = oneshot::channel();
         self.send(group, Command::Read { group, read: Read::OffsetOfLast { bytes, reply } });
         response.await.unwrap_or(Err(StorageError::Stopped))

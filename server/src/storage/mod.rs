@@ -9,7 +9,8 @@
 //!              removed/                                          files being deleted        trash
 //!   index/                                                       the key index              keys/
 //! ```
-//! `partition` keeps one partition's files in step with its `checkpoint`, and `integrity` detects damage.
+//! `partition` keeps one partition's files in step with its `checkpoint`, and `integrity` detects damage. `object`
+//! is the form of a segment in the object store.
 //!
 //! The shell queues commands and receives [`StorageNotice`]s. Only checkpointed data count as durable. Anything after
 //! the checkpoint is truncated at startup and appended again from the WAL, so a torn tail is never read.
@@ -21,6 +22,7 @@ mod handle;
 mod hang_detector;
 mod integrity;
 mod keys;
+mod object;
 mod partition;
 mod paths;
 mod segment;
@@ -39,6 +41,7 @@ pub use integrity::extent::{groups, holds_entries, newest_index};
 pub use integrity::scrub::{damage_marker, start as start_scrub, ScrubSettings, Scrubber};
 pub use integrity::verify::{DigestPoint, Fault, Finding, FlushedFiles, VerifyRange};
 pub use keys::index::{KeyIndex, KeyNotice};
+pub use object::{decode_object_index, pack_object, verify_object, ObjectRange};
 pub use segment::block::{Block, BlockId, SegmentView, BLOCK_BYTES};
 pub use segment::buffers::BufferPool;
 pub use snapshot::parts::SnapshotFile;

@@ -130,6 +130,7 @@ mod tests {
         Assignment {
             partition_count: 1,
             partitioner: quorate_proto::slot::Partitioner::Xxh3,
+            recovered: false,
             group: GroupId(7),
             replica: ReplicaId(replica),
             topic: "default/orders".into(),

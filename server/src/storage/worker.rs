@@ -472,9 +472,10 @@ impl<F: Fn(StorageNotice)> Worker<F> {
                     }
                 }
             }
-            Command::Survey { group, low } => {
+            Command::StartAt { group, offset, digest } => self.files(group)?.start_at(offset, digest),
+            Command::Survey { group, low, upload_start } => {
                 // A quarantined replica is not surveyed. `read` reports any new damage.
-                if let Ok(usage) = self.read(group, |files| files.survey(low)) {
+                if let Ok(usage) = self.read(group, |files| files.survey(low, upload_start)) {
                     (self.notify)(StorageNotice::Surveyed { group, usage });
                 }
             }

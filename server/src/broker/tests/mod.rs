@@ -70,6 +70,7 @@ fn node_with(limits: ClientLimits) -> Node {
     let assignment = Assignment {
         partition_count: 1,
         partitioner: quorate_proto::slot::Partitioner::Xxh3,
+        recovered: false,
         group: GroupId(5),
         replica: ReplicaId(1),
         topic: "default/orders".into(),
@@ -90,13 +91,15 @@ fn node_with(limits: ClientLimits) -> Node {
     let catch_up = CatchUpReader::start(storage.clone(), Arc::clone(&clock) as Arc<dyn Clock>, &bounds).unwrap();
     let (post, requests) = mailbox(100);
     let (closing, closed) = watch::channel(false);
+    let (catch_up, no_store) = (Arc::new(catch_up), crate::tiering::ObjectStore::open(&Default::default(), None));
     let backend = Backend {
         cluster: CLUSTER,
         node: NodeId(1),
         core: Box::new(post),
         views,
         storage,
-        catch_up: Arc::new(catch_up),
+        remote: crate::read::catch_up::RemoteReader::new(no_store, Arc::clone(&catch_up)),
+        catch_up,
         clock: Arc::clone(&clock) as Arc<dyn Clock>,
         publishing_behind: Arc::default(),
         closing: closed,

@@ -9,7 +9,8 @@ use quorate_host::telemetry::PartitionSeries;
 use quorate_proto::control::{Assignment, Role};
 use quorate_proto::ids::ReplicaId;
 use quorate_proto::refusal::Refusal;
-use quorate_proto::time::BootTime;
+use quorate_proto::time::{BootTime, LogTime};
+use quorate_proto::v1::TieringStatus;
 
 use crate::broker::Receipt;
 
@@ -66,6 +67,8 @@ pub struct PartitionMetrics {
     gauges: [Gauge; GAUGES.len()],
     /// The lag of each other replica.
     lag: Vec<(ReplicaId, Gauge)>,
+    /// The gauges of tiered storage exist, because this replica has led a tiered partition.
+    is_tiered: bool,
 }
 
 impl PartitionMetrics {
@@ -88,6 +91,7 @@ impl PartitionMetrics {
             latency: histogram!("quorate_publish_latency_seconds", labels.iter()),
             gauges: GAUGES.map(|(name, _)| gauge!(name, labels.iter())),
             lag: lag.collect(),
+            is_tiered: false,
             exported: (!assignment.deleted).then(|| export(assignment)),
             labels,
         }
@@ -117,12 +121,28 @@ impl PartitionMetrics {
         }
     }
 
+    fn refresh_tiering(&self, status: &TieringStatus, now: LogTime) {
+        for (name, value) in [
+            ("quorate_tiered_local_bytes", status.local_bytes as f64),
+            ("quorate_tiered_remote_bytes", status.remote_bytes as f64),
+            ("quorate_tiered_pending_bytes", status.pending_bytes as f64),
+            ("quorate_tiered_upload_lag_seconds", status.upload_lag(now).as_secs_f64()),
+            ("quorate_tiered_failing", flag(!status.error.is_empty())),
+        ] {
+            gauge!(name, self.labels.iter()).set(value);
+        }
+    }
+
     /// Updates the gauges.
-    pub fn refresh(&self, status: &PartitionStatus, now: BootTime, view: View) {
+    pub fn refresh(&mut self, status: &PartitionStatus, now: BootTime, view: View) {
         for (gauge, (_, sample)) in self.gauges.iter().zip(GAUGES) {
             gauge.set(sample(status, view, now));
         }
         let report = &status.report;
+        self.is_tiered |= report.tiering.is_some();
+        if self.is_tiered {
+            self.refresh_tiering(&report.tiering.clone().unwrap_or_default(), status.log_time);
+        }
         // A follower reports 0, because it cannot know. A leader reports NaN until it has heard from the replica.
         let unknown = if report.role == Role::Leader { f64::NAN } else { 0.0 };
         for (replica, gauge) in &self.lag {

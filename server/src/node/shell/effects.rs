@@ -8,7 +8,7 @@ use quorate_proto::control::OverloadLevel;
 use quorate_proto::ids::{GroupId, NodeId};
 
 use super::Shell;
-use crate::node::events::ProcessEvent;
+use crate::node::events::{ProcessEvent, ShellEvent};
 use crate::storage::snapshot_parts;
 
 impl Shell {
@@ -69,8 +69,8 @@ impl Shell {
             NodeEffect::Checkpoint { group, index, term, state } => {
                 replicas.storage().checkpoint(replicas.storage_id(group), index, term, state);
             }
-            NodeEffect::SurveySegments { group, low_watermark: low } => {
-                replicas.storage().survey(replicas.storage_id(group), low)
+            NodeEffect::SurveySegments { group, low_watermark: low, upload_start } => {
+                replicas.storage().survey(replicas.storage_id(group), low, upload_start)
             }
             NodeEffect::RollSegment(group) => replicas.storage().roll(replicas.storage_id(group)),
             NodeEffect::BuildSnapshot { group, to } => {
@@ -83,6 +83,22 @@ impl Shell {
             NodeEffect::IndexKeys { group, table } => replicas.key_index().put(replicas.storage_id(group), table),
             NodeEffect::FindKeys { group, lookup, locations } => {
                 replicas.key_index().find(replicas.storage_id(group), lookup, locations);
+            }
+
+            // Tiered storage.
+            NodeEffect::StartSegmentsAt { group, offset, digest } => {
+                replicas.storage().start_at(replicas.storage_id(group), offset, digest)
+            }
+            NodeEffect::RemoteLog { group, log } => {
+                if let Some(view) = replicas.view(group) {
+                    view.set_remote(log);
+                }
+            }
+            NodeEffect::TieringJob { group, id, job } => {
+                let (Some(view), post) = (replicas.view(group), self.mailboxes.clone()) else { return };
+                self.tiering.start(view.clone(), id, job, move |result| {
+                    post.push(ShellEvent::Core(NodeEvent::TieringJobFinished { group, id, result: Box::new(result) }));
+                });
             }
 
             // The observers, the disks and the process.

@@ -57,6 +57,7 @@ use super::events::{ProcessEvent, ShellEvent};
 use super::mailboxes::Mailboxes;
 use super::metrics::NodeMetrics;
 use crate::storage::StorageNotice;
+use crate::tiering::JobRunner;
 
 /// Runs one core on its event loop.
 pub(super) struct Shell {
@@ -66,6 +67,7 @@ pub(super) struct Shell {
     pub transport: Transport,
     pub requests: PendingRequests,
     pub replicas: HostedReplicas,
+    pub tiering: Arc<JobRunner>,
     pub mailboxes: Mailboxes,
     pub board: StatusBoard,
     pub metrics: NodeMetrics,

@@ -18,6 +18,7 @@ use crate::node::directory_backup::DirectoryBackup;
 use crate::node::events::ProcessEvent;
 use crate::node::metrics::{LagSample, NodeMetrics};
 use crate::read::catch_up::{LatencySum, PublishLoad};
+use crate::tiering::TopicPurger;
 
 /// A shard that has not updated its status for this long is stuck, and the liveness probe is left to fail.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
@@ -30,6 +31,7 @@ pub struct ProcessDuties {
     pub disk: DiskMonitor,
     pub lifecycle: Lifecycle,
     pub directory_backup: DirectoryBackup,
+    pub purger: TopicPurger,
     pub security: Security,
     pub metrics: NodeMetrics,
     pub group_lag: watch::Sender<LagSample>,
@@ -64,7 +66,10 @@ impl ProcessDuties {
                 self.metrics.on_report(&message);
                 self.observers.send(to, *message);
             }
-            NodeEffect::StoreDirectory(directory) => self.directory_backup.store(directory),
+            NodeEffect::StoreDirectory(directory) => {
+                self.purger.on_directory(directory.clone());
+                self.directory_backup.store(directory);
+            }
             NodeEffect::Settings(settings) => self.settings.apply(&settings, &mut self.read_throttle),
             NodeEffect::AccessPolicy(policy) => self.security.set_policy(policy),
             NodeEffect::DiskSpaceChanged(level) => self.disk.set_space_level(level),

@@ -8,18 +8,26 @@ use quorate_proto::time::BootTime;
 
 use crate::read::catch_up::{CatchUpReader, PublishLoad, Throttle};
 
-/// Slows down catch-up reads, outgoing snapshots and fetches while publishing is behind.
+/// Slows down catch-up reads, outgoing snapshots, uploads and fetches while publishing is behind.
 pub struct ReadThrottle {
     throttle: Throttle,
     catch_up: Arc<CatchUpReader>,
     snapshots: Arc<CopyThrottle>,
+    uploads: Arc<CopyThrottle>,
+    max_upload_rate: u64,
     publishing_behind: Arc<AtomicBool>,
 }
 
 impl ReadThrottle {
-    /// `snapshots` limits the rate of all outgoing snapshots.
-    pub fn new(throttle: Throttle, catch_up: Arc<CatchUpReader>, snapshots: Arc<CopyThrottle>) -> Self {
-        Self { throttle, catch_up, snapshots, publishing_behind: Arc::default() }
+    /// `snapshots` limits the rate of all outgoing snapshots, and `uploads` that of all uploads, in bytes per second.
+    pub fn new(
+        throttle: Throttle,
+        catch_up: Arc<CatchUpReader>,
+        snapshots: Arc<CopyThrottle>,
+        (uploads, max_upload_rate): (Arc<CopyThrottle>, u64),
+    ) -> Self {
+        uploads.set_rate(max_upload_rate);
+        Self { throttle, catch_up, snapshots, uploads, max_upload_rate, publishing_behind: Arc::default() }
     }
 
     /// The flag on which the broker delays fetches.
@@ -38,6 +46,7 @@ impl ReadThrottle {
         let Some(limits) = self.throttle.sample(now, load) else { return };
         self.catch_up.set_rate(now, limits.catch_up_rate);
         self.snapshots.set_rate(limits.snapshot_rate());
+        self.uploads.set_rate(limits.snapshot_rate().min(self.max_upload_rate));
         let behind = limits.publishing_behind;
         if self.publishing_behind.swap(behind, Ordering::Relaxed) != behind {
             match behind {

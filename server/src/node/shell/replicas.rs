@@ -114,6 +114,11 @@ impl HostedReplicas {
         self.storage_ids.group(storage_id)
     }
 
+    /// The read view of a hosted replica.
+    pub fn view(&self, group: GroupId) -> Option<&Arc<PartitionView>> {
+        self.replicas.get(&group).map(|replica| &replica.view)
+    }
+
     /// The metrics of a hosted replica.
     pub fn metrics(&self, group: GroupId) -> Option<&PartitionMetrics> {
         self.replicas.get(&group).map(|replica| &replica.metrics)

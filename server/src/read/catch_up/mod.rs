@@ -6,7 +6,7 @@
 //!                                          then read-ahead, into free cache space
 //! ```
 //! - `readers`: each reader's position and read-ahead window; `cache`: the block cache; `threads`: the reader threads;
-//! - `rate_limiter`: enforces a rate; `throttle`: chooses the rate.
+//! - `rate_limiter`: enforces a rate; `throttle`: chooses the rate; `remote`: reads from the object store.
 //!
 //! Every block is verified when it is read from disk (protocol B6). Deleting or replacing a segment, or finding it
 //! damaged, invalidates its [`SegmentView`](crate::storage::SegmentView). The reader then asks the storage again.
@@ -14,6 +14,7 @@
 mod cache;
 mod rate_limiter;
 mod readers;
+mod remote;
 mod threads;
 mod throttle;
 
@@ -29,6 +30,7 @@ use quorate_proto::time::BootTime;
 use tokio::sync::oneshot;
 
 pub use readers::{BatchRead, ReadLimit};
+pub use remote::RemoteReader;
 pub use throttle::{LatencySum, PublishLoad, ReadLimits, Throttle};
 
 use crate::storage::{StorageError, StorageHandle};

@@ -137,6 +137,11 @@ impl Readers {
         }
     }
 
+    /// The cache, which remote readers use too.
+    pub fn cache(&mut self) -> &mut BlockCache<BlockId, Arc<Block>> {
+        &mut self.cache
+    }
+
     pub fn cached_bytes(&self) -> u64 {
         self.cache.used()
     }

@@ -16,9 +16,9 @@ use super::CatchUpSettings;
 use crate::storage::{Block, BlockId, BufferPool, SegmentView, StorageError, StorageHandle};
 
 /// A reader that is idle for this long is removed, with its cached blocks.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Idle readers are looked for this often.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Under CPU contention, these threads get a tenth of a normal thread's share.
 const NICE: i32 = 10;
@@ -52,9 +52,9 @@ struct Jobs {
 
 /// Handles of the catch-up metrics.
 pub(super) struct CatchUpMetrics {
-    hits: Counter,
-    misses: Counter,
-    read_ahead: Counter,
+    pub hits: Counter,
+    pub misses: Counter,
+    pub read_ahead: Counter,
     evicted: Counter,
     pub throttled: Counter,
     cached: Gauge,

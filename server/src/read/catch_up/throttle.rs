@@ -59,7 +59,7 @@ pub struct ReadLimits {
 }
 
 impl ReadLimits {
-    /// Bytes per second for all outgoing snapshots together. They drop to the minimum at once, before consumers do.
+    /// Bytes per second for all outgoing snapshots, and for all uploads. They drop to the minimum before consumers do.
     #[must_use]
     pub fn snapshot_rate(self) -> u64 {
         if self.publishing_behind {

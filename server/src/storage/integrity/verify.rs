@@ -159,7 +159,7 @@ impl FlushedFiles {
     pub fn verify(&self, range: &VerifyRange, report: &mut Report<'_>) -> ControlFlow<()> {
         let mut verifier = Verifier { range: *range, report, chain: None, since: Offset::ZERO };
         let first = self.segments.first().map_or(self.next, |segment| Offset(segment.id));
-        if first > range.from {
+        if first.min(range.to) > range.from {
             verifier.fault(range.from, first.min(range.to), "no file holds these records".to_owned())?;
         }
         for (segment, end) in self.ends() {
@@ -169,6 +169,10 @@ impl FlushedFiles {
         }
         if range.to >= self.next {
             verifier.anchor(self.next, self.digest)?;
+            if range.from == self.next && self.next > Offset::ZERO {
+                // No record is local, but the replicas can still compare what they have applied.
+                verifier.point(self.next, self.next)?;
+            }
         }
         ControlFlow::Continue(())
     }

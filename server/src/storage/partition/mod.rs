@@ -46,8 +46,8 @@ pub(super) struct PartitionFiles {
     obsolete: Vec<(LogIndex, Vec<PathBuf>)>,
     /// For each checkpoint's index, the first entry whose keys its state machine needs.
     keys_from: VecDeque<(LogIndex, LogIndex)>,
-    /// The last queried low watermark, and the log time of the record there.
-    oldest: Option<(Offset, LogTime)>,
+    /// The offset that the last survey asked for, with its entry's log time and position.
+    located: Option<(Offset, (LogTime, u64))>,
 }
 
 impl PartitionFiles {
@@ -74,7 +74,7 @@ impl PartitionFiles {
             checkpoint: None,
             obsolete: Vec::new(),
             keys_from: VecDeque::new(),
-            oldest: None,
+            located: None,
         })
     }
 
@@ -109,7 +109,7 @@ impl PartitionFiles {
             checkpoint: Some(checkpoint),
             obsolete: Vec::new(),
             keys_from: VecDeque::new(),
-            oldest: None,
+            located: None,
         };
         files.remove_unknown_files()?;
         files.sync()?;
@@ -178,6 +178,13 @@ impl PartitionFiles {
             return Ok(());
         }
         trash.purge(&obsolete)
+    }
+
+    /// Makes the first segment start at `offset`, with this digest (protocol T5).
+    pub fn start_at(&mut self, offset: Offset, digest: Digest) {
+        if self.segments.is_empty() && self.next < offset {
+            (self.next, self.digest) = (offset, Some(digest));
+        }
     }
 
     /// Appends applied entries, and skips those that were appended before. A segment ends with the entry that fills it,
@@ -303,18 +310,19 @@ impl PartitionFiles {
         Ok(self.segments.get(older).map_or(self.next, |segment| segment.base))
     }
 
-    /// The offset at which the newest `bytes` begin. Assumes that the records of one segment have equal sizes.
-    pub fn offset_of_last(&self, mut bytes: u64) -> Offset {
+    /// The offset at which the newest `bytes` begin. Assumes that the records of one segment have equal sizes. Also
+    /// returns how many of the bytes are before the first segment.
+    pub fn offset_of_last(&self, mut bytes: u64) -> (Offset, u64) {
         let mut end = self.next;
         for segment in self.segments.iter().rev() {
             if segment.length > bytes {
                 let records = end.get() - segment.base.get();
-                return Offset(end.get() - records.saturating_mul(bytes).div_ceil(segment.length));
+                return (Offset(end.get() - records.saturating_mul(bytes).div_ceil(segment.length)), 0);
             }
             bytes -= segment.length;
             end = segment.base;
         }
-        end
+        (end, bytes)
     }
 
     /// The newest checkpoint and its files, for a snapshot. Files are append-only, so the listed prefixes never change.

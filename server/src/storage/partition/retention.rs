@@ -9,8 +9,10 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_consensus::node::retention::{ClosedSegment, SegmentSurvey, SURVEY_SEGMENTS_MAX};
 use quorate_proto::ids::{LogIndex, Offset};
+use quorate_proto::time::LogTime;
 
 use super::{PartitionFiles, Segment, StorageError, Trash};
+use crate::storage::checkpoint::RemoteSummary;
 use crate::storage::file::FIRST_ENTRY;
 
 /// The fields of the state machine's `PartitionState` that tell which files it needs, with the same tags.
@@ -24,6 +26,8 @@ struct RetentionState {
     key_count: u64,
     #[prost(uint64, tag = "15")]
     key_runs_from: u64,
+    #[prost(message, optional, tag = "23")]
+    remote: Option<RemoteSummary>,
 }
 
 impl RetentionState {
@@ -38,8 +42,9 @@ impl RetentionState {
 }
 
 impl PartitionFiles {
-    /// Reports the sizes and ages of the segments. `low` is the low watermark.
-    pub fn survey(&mut self, low: Offset) -> Result<SegmentSurvey, StorageError> {
+    /// Reports the sizes and ages of the segments. `low` is the low watermark. The records from there to
+    /// `upload_start` are in the object store.
+    pub fn survey(&mut self, low: Offset, upload_start: Offset) -> Result<SegmentSurvey, StorageError> {
         let mut usage =
             SegmentSurvey { bytes: self.segments.iter().map(|s| s.length).sum(), ..SegmentSurvey::default() };
         let ends: Vec<Offset> = self.segments.iter().skip(1).map(|s| s.base).chain([self.next]).collect();
@@ -54,23 +59,25 @@ impl PartitionFiles {
         if let Some(last) = self.segments.last().filter(|last| last.is_open() && last.length > FIRST_ENTRY) {
             usage.active = last.first_time()?.map(|since| (since, last.length));
         }
-        usage.oldest = self.time_of(low)?;
+        usage.sealed_end = self.segments.last().filter(|last| last.is_open()).map_or(self.next, |open| open.base);
+        (usage.upload_start, usage.not_uploaded) = (upload_start, self.records_from(upload_start)?);
+        // The remote log knows the age of uploaded records.
+        usage.oldest = usage.not_uploaded.filter(|_| upload_start == low).map(|(time, _)| time);
         Ok(usage)
     }
 
-    /// Log time of the oldest record that may still be read.
-    fn time_of(&mut self, low: Offset) -> Result<Option<quorate_proto::time::LogTime>, StorageError> {
-        if let Some((_, time)) = self.oldest.filter(|(of, _)| *of == low) {
-            return Ok(Some(time));
+    /// The log time of the record at `offset`, and the bytes from its entry to the end.
+    fn records_from(&mut self, offset: Offset) -> Result<Option<(LogTime, u64)>, StorageError> {
+        if offset >= self.next {
+            return Ok(None);
         }
-        let first = self.segments.partition_point(|s| s.base <= low).saturating_sub(1);
-        for segment in self.segments.iter_mut().skip(first) {
-            if let Some(time) = segment.time_at(low)? {
-                self.oldest = Some((low, time));
-                return Ok(Some(time));
-            }
+        let first = self.segments.partition_point(|s| s.base <= offset).saturating_sub(1);
+        if self.located.is_none_or(|(known, _)| known != offset) {
+            let found = self.segments.get_mut(first).map(|segment| segment.locate(offset)).transpose()?;
+            self.located = found.flatten().map(|found| (offset, found));
         }
-        Ok(None)
+        let bytes: u64 = self.segments.iter().skip(first).map(|segment| segment.length).sum();
+        Ok(self.located.map(|(_, (time, position))| (time, bytes.saturating_sub(position))))
     }
 
     /// Closes the active segment, so that the next entry starts a new one. A segment without records stays open,
@@ -83,10 +90,10 @@ impl PartitionFiles {
     }
 
     /// Marks as obsolete the files that the state machine at `index` no longer needs: segments entirely below its low
-    /// watermark, and key runs that have left its key window.
+    /// watermark or its local start (protocol T3), and key runs that have left its key window.
     pub(super) fn retire_obsolete(&mut self, index: LogIndex, state: &Bytes) {
         let Some(needs) = RetentionState::of(state) else { return };
-        let low = Offset(needs.low_watermark);
+        let low = Offset(needs.low_watermark.max(needs.remote.unwrap_or_default().local_start));
         let end_of = |n: usize| self.segments.get(n + 1).map_or(self.next, |next: &Segment| next.base);
         let behind = |(n, segment): &(usize, &Segment)| end_of(*n) > segment.base && end_of(*n) <= low;
         let gone = self.segments.iter().enumerate().take_while(behind).count();

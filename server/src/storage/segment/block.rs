@@ -7,13 +7,15 @@
 //! ```
 
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use quorate_proto::ids::Offset;
+use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::tiering::JobId;
 
 use super::buffers::BufferPool;
 use super::drop_behind::SegmentFile;
@@ -25,12 +27,17 @@ pub const BLOCK_BYTES: u64 = 64 << 10;
 
 /// Identifies a segment until its views are invalidated. IDs are never reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct SegmentId(u64);
+pub enum SegmentId {
+    /// A file.
+    Local(u64),
+    /// An object in the object store, which never changes.
+    Remote(GroupId, JobId),
+}
 
 impl SegmentId {
     fn next() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        Self(NEXT.fetch_add(1, Ordering::Relaxed))
+        Self::Local(NEXT.fetch_add(1, Ordering::Relaxed))
     }
 }
 
@@ -44,6 +51,10 @@ pub struct BlockId {
 }
 
 impl BlockId {
+    pub(crate) fn remote(group: GroupId, object: JobId, positions: Range<u64>) -> Self {
+        Self { segment: SegmentId::Remote(group, object), begin: positions.start, end: positions.end }
+    }
+
     /// The block's length on disk, in bytes.
     #[must_use]
     pub fn length(&self) -> u64 {
@@ -192,6 +203,12 @@ pub struct Block {
 }
 
 impl Block {
+    /// Verifies whole entries that were not read from a file. The error describes the damage.
+    pub(crate) fn from_entries(mut bytes: Vec<u8>) -> Result<Self, &'static str> {
+        let (batches, first) = verify(&mut bytes).map_err(|(_, what)| what)?;
+        Ok(Self { bytes: bytes.into(), first, batches })
+    }
+
     /// The batches that end after `offset`, up to `max` bytes. With the flag set, at least one batch if there is any.
     #[must_use]
     pub fn batches(&self, offset: Offset, max: usize, at_least_one: bool) -> Option<(Bytes, Offset)> {

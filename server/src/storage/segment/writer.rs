@@ -262,8 +262,8 @@ impl Segment {
         Ok(self.newest_time)
     }
 
-    /// The log time of the entry that holds the record at `offset`. `None` if the offset is beyond the segment.
-    pub fn time_at(&mut self, offset: Offset) -> Result<Option<LogTime>, StorageError> {
+    /// The log time and the position of the entry that holds the record at `offset`. `None` beyond the segment.
+    pub fn locate(&mut self, offset: Offset) -> Result<Option<(LogTime, u64)>, StorageError> {
         let holds = |header: &frame::Header| header.end > offset.get();
         let mut found = None;
         // Every start queries the first record of every partition. Avoid the index for that, because building it for an
@@ -273,8 +273,10 @@ impl Segment {
         } else {
             self.with_index(|index| index.before_offset(offset))?
         };
+        let mut position = from;
         self.scan(&file, from, |header| {
-            found = holds(header).then_some(header.time);
+            found = holds(header).then_some((header.time, position));
+            position += HEADER_LEN as u64 + u64::from(header.body);
             found.is_some()
         })?;
         Ok(found)

@@ -17,6 +17,7 @@ use super::*;
 mod block;
 mod damage;
 mod index;
+mod object;
 mod retention;
 mod snapshots;
 mod verify;

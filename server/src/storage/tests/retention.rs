@@ -100,12 +100,12 @@ fn a_survey_reports_ends_sizes_and_times_across_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = create(dir.path());
     let timed = |i: u64| AppliedEntry { log_time: LogTime(1_000 + i.cast_signed()), ..entry(6 + i, 2 * i, 2, 100) };
-    assert_eq!(files.survey(Offset(0)).unwrap(), Default::default());
+    assert_eq!(files.survey(Offset(0), Offset(0)).unwrap(), Default::default());
     (0..4).for_each(|i| files.append(&[timed(i)]).unwrap());
     files.roll().unwrap();
     files.roll().unwrap();
     (4..6).for_each(|i| files.append(&[timed(i)]).unwrap());
-    let held = files.survey(Offset(3)).unwrap();
+    let held = files.survey(Offset(3), Offset(3)).unwrap();
     let closed: Vec<_> = held.closed.iter().map(|s: &ClosedSegment| (s.end, s.newest)).collect();
     assert_eq!(closed.last(), Some(&(Offset(8), LogTime(1_003))));
     assert_eq!(held.active.map(|(since, _)| since), Some(LogTime(1_004)));
@@ -114,8 +114,8 @@ fn a_survey_reports_ends_sizes_and_times_across_a_restart() {
     let checkpoint = files.checkpoint(LogIndex(11), Term(2), state(0, 0)).unwrap();
     drop(files);
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 600).unwrap();
-    assert_eq!(files.survey(Offset(3)).unwrap(), held);
-    assert_eq!(files.survey(Offset(12)).unwrap().oldest, None, "nothing is there yet");
+    assert_eq!(files.survey(Offset(3), Offset(3)).unwrap(), held);
+    assert_eq!(files.survey(Offset(12), Offset(12)).unwrap().oldest, None, "nothing is there yet");
     let checkpoint = files.checkpoint(LogIndex(11), Term(2), state(0, 0)).unwrap();
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 600).unwrap();
     files.roll().unwrap();
@@ -128,7 +128,7 @@ fn the_startup_survey_reads_only_the_first_entry_of_the_open_segment() {
     let mut files = PartitionFiles::create(dir.path(), GROUP, 1 << 20).unwrap();
     let timed = |i: u64| AppliedEntry { log_time: LogTime(1_000 + i.cast_signed()), ..entry(6 + i, 2 * i, 2, 100) };
     files.append(&[timed(0)]).unwrap();
-    let first = files.survey(Offset(0)).unwrap().bytes;
+    let first = files.survey(Offset(0), Offset(0)).unwrap().bytes;
     files.append(&[timed(1), timed(2)]).unwrap();
     let checkpoint = files.checkpoint(LogIndex(8), Term(2), state(0, 0)).unwrap();
     let path = files.snapshot().unwrap().1.remove(0).path;
@@ -137,8 +137,8 @@ fn the_startup_survey_reads_only_the_first_entry_of_the_open_segment() {
     bytes[usize::try_from(first).unwrap()..].fill(0);
     std::fs::write(&path, bytes).unwrap();
     let (mut files, _) = PartitionFiles::open(dir.path(), GROUP, checkpoint, 1 << 20).unwrap();
-    assert_eq!(files.survey(Offset(0)).unwrap().oldest, Some(LogTime(1_000)));
-    assert!(files.survey(Offset(2)).is_err(), "reading the other entries finds the damage");
+    assert_eq!(files.survey(Offset(0), Offset(0)).unwrap().oldest, Some(LogTime(1_000)));
+    assert!(files.survey(Offset(2), Offset(2)).is_err(), "reading the other entries finds the damage");
 }
 
 /// A key run of more than 8 MiB, which fills a file.
@@ -180,7 +180,7 @@ fn the_thread_surveys_rolls_and_removes_a_whole_partition() {
     handle.open(GROUP);
     handle.append(GROUP, ten()[..2].to_vec(), &Arc::default());
     handle.roll(GROUP);
-    handle.survey(GROUP, Offset(0));
+    handle.survey(GROUP, Offset(0), Offset(0));
     let StorageNotice::Surveyed { group, usage: held } = next(&received) else { panic!("a survey") };
     assert_eq!((group, held.closed.len(), held.active), (GROUP, 1, None));
     handle.remove(GROUP);
@@ -188,7 +188,7 @@ fn the_thread_surveys_rolls_and_removes_a_whole_partition() {
     assert!(!dir.path().join(GROUP.get().to_string()).exists());
     // Late commands for a removed group are ignored.
     handle.checkpoint_durable(GROUP, LogIndex(15));
-    handle.survey(GROUP, Offset(0));
+    handle.survey(GROUP, Offset(0), Offset(0));
     handle.stop();
     thread.join().unwrap();
     assert!(received.try_recv().is_err());

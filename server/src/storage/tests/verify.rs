@@ -9,7 +9,7 @@ use super::*;
 use crate::storage::Finding;
 
 /// The entries with the digests that the state machine gives them.
-fn chained(entries: Vec<AppliedEntry>) -> Vec<AppliedEntry> {
+pub(super) fn chained(entries: Vec<AppliedEntry>) -> Vec<AppliedEntry> {
     let mut digest = Digest::default();
     let chain = |entry: AppliedEntry| {
         digest = entry.batches.iter().fold(digest, |digest, batch| digest.chain(&batch.prefix, &batch.body));

@@ -1,0 +1,153 @@
+//! Executes the leaders' jobs on the object store. Each leader has at most one, which bounds the queue.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use quorate_bucket::{BucketError, PartitionFolder};
+use quorate_consensus::node::tiering::{JobResult, TieringJob};
+use quorate_host::copy_throttle::CopyThrottle;
+use quorate_proto::control::Role;
+use quorate_proto::ids::Offset;
+use quorate_proto::internal::tiering_entry::Change;
+use quorate_proto::internal::{Extent, Page};
+use quorate_proto::tiering::{JobId, ObjectName};
+use tokio::sync::Semaphore;
+
+use super::store::{raise_damage_alarm, raise_outage_alarm, ObjectStore};
+use super::sweep::sweep;
+use crate::read::partition_view::PartitionView;
+use crate::storage::{pack_object, StorageError, StorageHandle};
+
+/// Jobs other than uploads that run at the same time.
+const CONCURRENT_JOBS: usize = 16;
+/// An upload consults the rate limit each time that it has read this many bytes.
+const THROTTLE_STEP_BYTES: u64 = 256 << 10;
+/// During an outage, one failure is logged in each such interval.
+const ALARM_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Runs the jobs of all partitions of a node.
+pub struct JobRunner {
+    store: ObjectStore,
+    storage: StorageHandle,
+    throttle: Arc<CopyThrottle>,
+    /// Each upload holds its object in memory.
+    uploads: Semaphore,
+    other_jobs: Semaphore,
+    last_alarm: Mutex<Option<Instant>>,
+}
+
+impl JobRunner {
+    /// Runs at most `uploads` uploads at a time. `throttle` limits the rate at which they read their segments.
+    #[must_use]
+    pub fn new(store: ObjectStore, storage: StorageHandle, throttle: Arc<CopyThrottle>, uploads: usize) -> Arc<Self> {
+        let (uploads, other_jobs) = (Semaphore::new(uploads), Semaphore::new(CONCURRENT_JOBS));
+        Arc::new(Self { store, storage, throttle, uploads, other_jobs, last_alarm: Mutex::default() })
+    }
+
+    /// Starts a job without blocking. `finish` is called with its result, unless the process exits first.
+    pub fn start(
+        self: &Arc<Self>,
+        view: Arc<PartitionView>,
+        id: JobId,
+        job: TieringJob,
+        finish: impl FnOnce(JobResult) + Send + 'static,
+    ) {
+        let (folder, runtime) = match self.store.partition(&view.assignment) {
+            Ok(found) => found,
+            Err(error) => return finish(Err(self.report(&view, id, &error))),
+        };
+        let runner = Arc::clone(self);
+        runtime.spawn(async move {
+            let result = runner.run(&view, &folder, id, job).await;
+            finish(result.map_err(|error| runner.report(&view, id, &error)));
+        });
+    }
+
+    async fn run(
+        &self,
+        view: &PartitionView,
+        folder: &PartitionFolder,
+        id: JobId,
+        job: TieringJob,
+    ) -> Result<Option<Change>, BucketError> {
+        let queue = if matches!(job, TieringJob::Upload(_)) { &self.uploads } else { &self.other_jobs };
+        let _permit = queue.acquire().await;
+        // This only saves work. A deposed leader's job is harmless (protocol T2).
+        if !still_leads(view, id) {
+            return Err(BucketError::Unavailable("the leader has changed".to_owned()));
+        }
+        Ok(Some(match job {
+            TieringJob::Upload(from) => {
+                let in_flight = metrics::gauge!("quorate_uploads_in_flight");
+                in_flight.increment(1);
+                let uploaded = self.upload(view, folder, id, from).await;
+                in_flight.decrement(1);
+                return uploaded.map(|extent| extent.map(Change::Append));
+            }
+            TieringJob::Recover => Change::Recover(folder.read_manifest(ObjectName::RECOVERY).await?),
+            TieringJob::Fold(segments) => Change::Fold(folder.write_page(id, segments).await?),
+            TieringJob::Unfold(page) => Change::Unfold(Page { segments: folder.segments_of(&page).await? }),
+            TieringJob::WriteManifest(manifest) => {
+                return folder.write_manifest(ObjectName::Manifest(id), &manifest).await.map(|()| None)
+            }
+            TieringJob::Delete(names) => return folder.delete(&names).await.map(|()| None),
+            TieringJob::Sweep(keep) => return sweep(folder, &keep).await.map(|()| None),
+        }))
+    }
+
+    /// Returns `None` if retention has deleted the records meanwhile.
+    async fn upload(
+        &self,
+        view: &PartitionView,
+        folder: &PartitionFolder,
+        id: JobId,
+        from: Offset,
+    ) -> Result<Option<Extent>, BucketError> {
+        let pack = async {
+            let (files, throttle) = (self.storage.flush(view.storage_id).await?, Arc::clone(&self.throttle));
+            let packing = tokio::task::spawn_blocking(move || {
+                let mut unpaid = 0;
+                let packed = pack_object(&files, from, id, |bytes| {
+                    unpaid += bytes;
+                    if unpaid >= THROTTLE_STEP_BYTES {
+                        std::thread::sleep(throttle.reserve(std::mem::take(&mut unpaid)));
+                    }
+                });
+                std::thread::sleep(throttle.reserve(unpaid));
+                packed
+            });
+            packing.await.unwrap_or(Err(StorageError::Stopped))
+        };
+        match pack.await {
+            Ok((extent, data)) => folder.create(extent.name(), data).await.map(|()| Some(extent)),
+            Err(_) if from < view.view().low_watermark => Ok(None),
+            Err(error) => {
+                // Another replica then takes over, and uploads its own copy (protocol B6).
+                if (matches!(error, StorageError::Corrupt { .. }) || error.is_missing()) && still_leads(view, id) {
+                    self.storage.report_damage(view.storage_id, error.to_string());
+                }
+                Err(BucketError::Unavailable(format!("cannot read the segment to upload: {error}")))
+            }
+        }
+    }
+
+    /// Raises the alarm for a failed job, and returns its text for the leader's report.
+    fn report(&self, view: &PartitionView, id: JobId, error: &BucketError) -> String {
+        let (text, mut last_alarm) =
+            (error.to_string(), self.last_alarm.lock().unwrap_or_else(PoisonError::into_inner));
+        if !still_leads(view, id) {
+            // The next leader may have deleted objects that this one still knew.
+        } else if error.is_damage() {
+            raise_damage_alarm(&view.subject(), error);
+        } else if last_alarm.is_none_or(|at| at.elapsed() >= ALARM_INTERVAL) {
+            *last_alarm = Some(Instant::now());
+            raise_outage_alarm(&text);
+        }
+        text
+    }
+}
+
+fn still_leads(view: &PartitionView, id: JobId) -> bool {
+    let state = view.view();
+    state.role == Role::Leader && state.term == id.term
+}
