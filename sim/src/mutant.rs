@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use quorate_consensus::policy::{Policy, Rule};
 
 use crate::checker::delivery::{duplicates, key_outcomes, linearizability, ordering};
-use crate::checker::durability::{acknowledged, corrupt_replicas, expiry, majority};
+use crate::checker::durability::{acknowledged, corrupt_replicas, expiry, majority, tiered_records};
 use crate::checker::groups::{commits, delivery, fencing, ownership, resets};
 use crate::checker::leadership::{
     fence_window, handoff_target, handoff_timeout, lease_renewals, leases, permits, single_leader,
@@ -191,6 +191,18 @@ pub const MUTANTS: &[Mutant] = &[
         &[ownership::NAME],
     ),
     mutant("a node is forgotten before it is empty (M6)", Rule::ForgetOnlyEmpty, Mode::Scaling, &[placement::NAME]),
+    mutant(
+        "local segments are deleted before their upload (T3)",
+        Rule::UploadBeforeLocalTrim,
+        Mode::Tiering,
+        &[tiered_records::READABLE],
+    ),
+    mutant(
+        "a late sweep deletes newer objects (T4)",
+        Rule::SweepSparesNewer,
+        Mode::Tiering,
+        &[tiered_records::READABLE, tiered_records::MANIFEST],
+    ),
 ];
 
 /// Known seeds for the mutants that survive many runs. The search starts there. A stale seed only makes it slower.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
 /// First letters of the protocol's rule families, such as `W` in `W1`.
-const RULE_FAMILIES: &str = "ABCFGHILMPRSVW";
+const RULE_FAMILIES: &str = "ABCFGHILMPRSTVW";
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").to_owned()
@@ -154,7 +154,7 @@ fn files_named_in_code_and_pages_exist_in_the_repository() {
 fn the_metrics_reference_lists_exactly_the_metrics_in_the_code() {
     let is_metric = |word: &&str| word.starts_with("quorate_") && !word.ends_with('_') && words(word, "").eq([*word]);
     let mut exported = BTreeSet::new();
-    let crates = ["host/src", "server/src", "observer/src", "kafka/src", "client-sdk/src"];
+    let crates = ["host/src", "bucket/src", "server/src", "observer/src", "kafka/src", "client-sdk/src"];
     for path in files(&["rs"]).iter().filter(|path| crates.iter().any(|folder| path.starts_with(folder))) {
         if !path.iter().any(|part| part == "tests" || part == "tests.rs") {
             let text = read(path);

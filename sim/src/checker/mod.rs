@@ -14,7 +14,7 @@ pub mod replication;
 use std::fmt;
 
 use self::delivery::{key_outcomes, linearizability};
-use self::durability::{acknowledged, corrupt_replicas};
+use self::durability::{acknowledged, corrupt_replicas, tiered_records};
 use self::leadership::{election_safety, fence_window, fenced_reads, lease_renewals, leases, permits, single_leader};
 use self::observers::{access_policy, directory_agreement};
 use self::replication::{digests, log_matching, log_time, low_watermarks, offsets, replica_logs};
@@ -91,6 +91,8 @@ pub struct Checkers {
     pub read_history: linearizability::History,
     /// Reported key outcomes.
     pub key_outcomes: key_outcomes::KeyOutcomes,
+    /// The objects of a tiered topic.
+    pub tiered: tiered_records::TieredRecords,
     /// Consumer groups.
     pub groups: groups::GroupCheckers,
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_consensus::node::tiering::TieringLimits;
 use quorate_consensus::node::{stored, NodeConfig, NodeCore, NodeEffect, NodeLimits};
+use quorate_consensus::partition::RemoteLog;
 use quorate_consensus::policy::Policy;
 use quorate_consensus::replica::ObserverLoss;
 use quorate_consensus::timing::Timing;
@@ -45,6 +47,8 @@ pub struct Process<P: Policy> {
     pub serve_until: BTreeMap<GroupId, BootTime>,
     /// The term in which that time was published.
     pub terms: BTreeMap<GroupId, Term>,
+    /// The remote log per group, as reader threads see it.
+    pub remote_logs: BTreeMap<GroupId, RemoteLog>,
     /// An iteration that was paused partway through.
     pub paused_iteration: Option<Iteration>,
     /// SIGTERM was received.
@@ -118,6 +122,8 @@ pub struct DataNode<P: Policy> {
     pub keys_in_memory: usize,
     /// Its behaviour when the observers are unreachable.
     pub observer_loss: ObserverLoss,
+    /// The intervals and sizes of tiered storage.
+    pub tiering: TieringLimits,
     /// Checkpoints made by this process. The log decides which of them survives a crash.
     pub new_checkpoints: BTreeMap<GroupId, (LogIndex, Term, Bytes)>,
     /// Number of host reboots.
@@ -161,6 +167,7 @@ impl<P: Policy> DataNode<P> {
             overloaded: false,
             keys_in_memory: KEYS_IN_MEMORY,
             observer_loss: ObserverLoss::default(),
+            tiering: TieringLimits::default(),
             new_checkpoints: BTreeMap::new(),
             boots: 0,
             wipes: 0,
@@ -219,6 +226,7 @@ impl<P: Policy> DataNode<P> {
                 partition_keys_in_memory: self.keys_in_memory,
                 partition_pending_requests: if self.overloaded { OVERLOADED_QUEUE_LIMIT } else { 65_536 },
                 node_unflushed_bytes: if self.overloaded { 1 } else { NodeLimits::default().node_unflushed_bytes },
+                tiering: self.tiering.clone(),
                 ..NodeLimits::default()
             },
             seed,
@@ -247,6 +255,7 @@ impl<P: Policy> DataNode<P> {
             tick_due: Instant(u64::MAX),
             serve_until: BTreeMap::new(),
             terms: BTreeMap::new(),
+            remote_logs: BTreeMap::new(),
             paused_iteration: None,
             shutting_down: false,
         });

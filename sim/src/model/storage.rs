@@ -1,6 +1,7 @@
 //! The segments of one simulated replica: applied entries, the checkpoint that covers some of them, and snapshots.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -11,8 +12,9 @@ use quorate_consensus::node::StateMachineImage;
 use quorate_consensus::partition::{self, BlockId, KeyBlock, SortedKeys};
 use quorate_proto::batch::StoredBatchView;
 use quorate_proto::ids::{LogIndex, Offset, Term};
-use quorate_proto::internal::PartitionState;
+use quorate_proto::internal::{Extent, PartitionState};
 use quorate_proto::key_run::KeyRun;
+use quorate_proto::tiering::JobId;
 
 use crate::model::bad_checksum::BadChecksum;
 
@@ -30,8 +32,12 @@ pub type KeyIndex = BTreeMap<BlockId, (LogIndex, SortedKeys)>;
 pub struct Segments {
     /// Applied entries in order, from the oldest segment that was not deleted.
     pub entries: Vec<AppliedEntry>,
-    /// Entries up to this one were deleted behind the low watermark.
+    /// Entries up to this one were deleted behind the low watermark or the local start.
     pub trimmed: LogIndex,
+    /// The entries after which a segment was closed on request.
+    pub rolled: BTreeSet<LogIndex>,
+    /// The index of the snapshot that these files came from, or zero.
+    pub snapshot_index: LogIndex,
     /// The corrupt entry, if any.
     pub bad_checksum: Option<BadChecksum>,
     /// Key runs of deleted entries that are still in the key window.
@@ -49,6 +55,17 @@ pub struct SnapshotFiles {
     pub index: LogIndex,
     /// The segments up to that index.
     pub segments: Segments,
+}
+
+/// What an upload has read from the segments.
+#[derive(Debug)]
+pub struct Upload {
+    /// Describes the object.
+    pub extent: Extent,
+    /// The offset and the value of each record.
+    pub records: Vec<(Offset, Bytes)>,
+    /// It starts inside a segment, because an earlier leader's segment ended there.
+    pub is_partial: bool,
 }
 
 impl Segments {
@@ -73,6 +90,8 @@ impl Segments {
             runs,
             bad_checksum: marker,
             trimmed: self.trimmed,
+            rolled: self.rolled.range(..=index).copied().collect(),
+            snapshot_index: self.snapshot_index,
             generation,
             previous: None,
         }
@@ -115,13 +134,13 @@ impl Segments {
         (StateMachineImage { state, key_blocks, key_runs }, key_index)
     }
 
-    /// Deletes whole segments below the low watermark of `state`, and key runs that have left its window. Returns the
-    /// first entry whose keys are still needed.
+    /// Deletes whole segments below the low watermark or the local start of `state`, and key runs that have left its
+    /// window. Returns the first entry whose keys are still needed.
     pub fn trim(&mut self, state: &Bytes) -> LogIndex {
         let state = PartitionState::decode(state.clone()).expect("the core wrote it");
-        let low = Offset(state.low_watermark);
+        let low = Offset(state.low_watermark.max(state.remote.map_or(0, |remote| remote.local_start)));
         let segments = self.segments();
-        let closed = segments.len().saturating_sub(1);
+        let closed = self.closed_count(&segments);
         let behind = |segment: &&&[AppliedEntry]| segment.iter().all(|entry| end_offset(entry) <= low);
         let gone: usize = segments[..closed].iter().take_while(behind).map(|segment| segment.len()).sum();
         let deleted: Vec<AppliedEntry> = self.entries.drain(..gone).collect();
@@ -138,7 +157,7 @@ impl Segments {
         let mut bytes = 0;
         let full = |entry: &AppliedEntry, _: &AppliedEntry| {
             bytes += size(entry);
-            let more = bytes < SEGMENT_BYTES;
+            let more = bytes < SEGMENT_BYTES && !self.rolled.contains(&entry.index);
             if !more {
                 bytes = 0;
             }
@@ -147,20 +166,66 @@ impl Segments {
         self.entries.chunk_by(full).collect()
     }
 
+    /// The last segment is active, unless it has been rolled.
+    fn closed_count(&self, segments: &[&[AppliedEntry]]) -> usize {
+        segments.len() - usize::from(self.entries.last().is_some_and(|last| !self.rolled.contains(&last.index)))
+    }
+
+    /// Closes the active segment.
+    pub fn roll(&mut self) {
+        self.rolled.extend(self.entries.last().map(|last| last.index));
+    }
+
+    /// Returns the range of the stored offsets.
+    #[must_use]
+    pub fn offsets(&self) -> Range<Offset> {
+        let batches = || self.entries.iter().flat_map(|entry| &entry.batches);
+        let ends = batches().next().zip(batches().next_back());
+        ends.map(|(first, last)| first.base_offset..last.end_offset).unwrap_or_default()
+    }
+
+    /// Reads from `from` to the end of its segment. `None` if no entry starts at that offset.
+    #[must_use]
+    pub fn upload(&self, from: Offset, job: JobId) -> Option<Upload> {
+        let is_wanted = |entry: &&AppliedEntry| end_offset(entry) > from;
+        let segment = self.segments().into_iter().find(|segment| segment.iter().any(|entry| is_wanted(&entry)))?;
+        let entries: Vec<&AppliedEntry> = segment.iter().filter(is_wanted).collect();
+        let (first, last) = (*entries.first()?, *entries.last()?);
+        let extent = Extent {
+            term: job.term.get(),
+            sequence: job.sequence,
+            base: from.get(),
+            end: end_offset(last).get(),
+            bytes: entries.iter().copied().map(size).sum(),
+            first_time_us: first.log_time.0,
+            last_time_us: last.log_time.0,
+            digest: last.digest.to_bytes(),
+            ..Extent::default()
+        };
+        let records = entries.iter().flat_map(|entry| &entry.batches).flat_map(read).collect();
+        let is_partial = segment.iter().flat_map(|entry| &entry.batches).any(|batch| batch.base_offset < from);
+        (first.batches[0].base_offset == from).then_some(Upload { extent, records, is_partial })
+    }
+
     /// Returns the segment sizes and times that the storage layer reports for retention.
     #[must_use]
-    pub fn survey(&self, low: Offset) -> SegmentSurvey {
+    pub fn survey(&self, low: Offset, upload_start: Offset) -> SegmentSurvey {
         let segments = self.segments();
         let length = |segment: &&[AppliedEntry]| segment.iter().map(size).sum::<u64>();
-        let closed = segments.iter().take(segments.len().saturating_sub(1)).take(SURVEY_SEGMENTS_MAX).map(|segment| {
+        let (sealed, active) = segments.split_at(self.closed_count(&segments));
+        let pending = || self.entries.iter().filter(|entry| end_offset(entry) > upload_start);
+        let closed = sealed.iter().take(SURVEY_SEGMENTS_MAX).map(|segment| {
             let last = segment.last().expect("no segment is empty");
             ClosedSegment { end: end_offset(last), bytes: length(segment), newest: last.log_time }
         });
         SegmentSurvey {
             bytes: segments.iter().map(length).sum(),
             closed: closed.collect(),
-            active: segments.last().map(|segment| (segment[0].log_time, length(segment))),
+            active: active.first().map(|segment| (segment[0].log_time, length(segment))),
             oldest: self.entries.iter().find(|entry| end_offset(entry) > low).map(|entry| entry.log_time),
+            sealed_end: sealed.iter().copied().flatten().map(end_offset).max().unwrap_or_default(),
+            upload_start,
+            not_uploaded: pending().next().map(|first| (first.log_time, pending().map(size).sum())),
         }
     }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::model::corruption::CorruptionSite;
 use crate::model::network::{Host, Impairment};
+use crate::model::object_store::StoreFault;
 
 /// The target of a fault. Roles are resolved when the fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -282,6 +283,13 @@ pub enum Fault {
     Burst {
         /// Number of records.
         records: u32,
+    },
+    /// The object store misbehaves.
+    ObjectStore {
+        /// The kind of failure.
+        fault: StoreFault,
+        /// Duration.
+        duration: Duration,
     },
     /// An operator deletes the topic and re-creates it with the same name.
     DeleteTopic,

@@ -10,7 +10,8 @@ use crate::time::Instant;
 pub(super) const REQUIRED_COVERAGE: &[&str] = &["partitions lost", "dead letters stored", "group resets"];
 
 pub(super) fn draw(rng: &mut SimRng) -> Plan {
-    let others: Vec<Mode> = Mode::ALL.into_iter().filter(|m| !matches!(m, Mode::Groups | Mode::GroupsMixed)).collect();
+    let others: Vec<Mode> =
+        Mode::ALL.into_iter().filter(|m| !matches!(m, Mode::Groups | Mode::GroupsMixed | Mode::Tiering)).collect();
     let scenario = *rng.pick(&others);
     let plan = Plan::draw(scenario, rng);
     let end = plan.stop.since(Instant::default() + HEALTHY_PERIOD).as_secs() * 1_000;

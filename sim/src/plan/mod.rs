@@ -36,6 +36,7 @@ mod slow_links;
 mod sole_survivor;
 mod suspend;
 mod tail_loss;
+mod tiering;
 mod voter_restart;
 
 use std::fmt;
@@ -46,6 +47,7 @@ pub use consumers::{Consumers, Exit, GroupAction, GroupOperation};
 pub(crate) use failovers::IN_FLIGHT;
 pub use fault::{Fault, JointFailure, ScalingOperation, Target};
 use quorate_consensus::replica::ObserverLoss;
+pub use tiering::Tiering;
 
 use crate::model::data_node::KEYS_IN_MEMORY;
 use crate::model::network::LinkConditions;
@@ -115,6 +117,8 @@ pub enum Mode {
     GroupsMixed,
     /// An operator rebalances the cluster and removes a node.
     Scaling,
+    /// A tiered topic runs in the scenario of another mode, while the object store fails.
+    Tiering,
     /// Hours without faults. Not part of the rotation; selected by `--quiet`.
     Quiet,
     /// Clocks drift beyond their bound. Invariants that need no clock must still hold.
@@ -125,7 +129,7 @@ type Draw = fn(&mut SimRng) -> Plan;
 
 impl Mode {
     /// All modes that inject faults. The order determines which mode a seed runs.
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 32] = [
         Self::Generic,
         Self::VoterRestart,
         Self::PowerLoss,
@@ -157,6 +161,7 @@ impl Mode {
         Self::Groups,
         Self::GroupsMixed,
         Self::Scaling,
+        Self::Tiering,
     ];
 
     /// Returns the mode's name, its plan generator and its required coverage.
@@ -198,6 +203,7 @@ impl Mode {
             Self::Groups => ("groups", groups::draw, groups::REQUIRED_COVERAGE),
             Self::GroupsMixed => ("groups-mixed", groups_mixed::draw, groups_mixed::REQUIRED_COVERAGE),
             Self::Scaling => ("scaling", scaling::draw, scaling::REQUIRED_COVERAGE),
+            Self::Tiering => ("tiering", tiering::draw, tiering::REQUIRED_COVERAGE),
             Self::Quiet => ("quiet", |_| quiet::plan(Duration::from_secs(60), quiet::BackgroundLoad::None), &[]),
             Self::ClockDrift => ("clock-drift", clock_drift::draw, clock_drift::REQUIRED_COVERAGE),
         }
@@ -262,6 +268,8 @@ pub struct Plan {
     pub delivery_timeout: Option<Duration>,
     /// The consumer groups, if the run has any.
     pub consumers: Option<Consumers>,
+    /// The settings of tiered storage, if the topic uses it.
+    pub tiering: Option<Tiering>,
     /// The mode from which the faults are taken, if it is not the run's own. Its settings and checks apply too.
     pub scenario: Option<Mode>,
 }
@@ -317,6 +325,7 @@ impl Plan {
             named: false,
             delivery_timeout: None,
             consumers: None,
+            tiering: None,
             scenario: None,
         }
     }

@@ -15,6 +15,7 @@ use quorate_proto::ids::{GroupId, Incarnation, NodeId, Offset, PartitionNo, Term
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Receipt;
 
+use super::node::JobInFlight;
 use super::workload::groups::{ConsumerEvent, JoinMessage};
 use super::workload::key_lookups::KeyRequest;
 use super::workload::named_producer::TakeoverCall;
@@ -99,6 +100,8 @@ pub(crate) enum Event {
     Notice(ExitNotice, u32),
     /// A process that is shutting down is killed if it still runs, and stays down for the given time.
     Kill(NodeId, Incarnation, Duration),
+    /// A job has its effect on the object store.
+    JobLands(Box<JobInFlight>),
     /// A process starts.
     Start(Host),
     /// A paused process resumes.
@@ -163,6 +166,7 @@ impl<P: Policy> World<P> {
             Event::Close(stream) => self.break_stream(stream),
             Event::Notice(notice, again) => self.notice(notice, again),
             Event::Kill(id, incarnation, down) => self.kill(id, incarnation, down),
+            Event::JobLands(job) => self.land_job(*job),
             Event::Start(host) => self.start(host),
             Event::Resume(host) => self.resume(host),
             Event::Fault(fault) => self.inject(fault),

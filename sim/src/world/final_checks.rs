@@ -32,7 +32,7 @@ const SETTLE_TIME: Duration = Duration::from_millis(1_000);
 impl<P: Policy> World<P> {
     /// Returns true once every record has an outcome and the cluster has had time to settle.
     pub(crate) fn is_over(&mut self) -> bool {
-        if self.now < self.plan.stop || self.checks_membership() {
+        if self.now < self.plan.stop || self.checks_membership() || self.plan.tiering.is_some() {
             return false;
         }
         if self.client.buffered_records() > 0
@@ -62,6 +62,7 @@ impl<P: Policy> World<P> {
             groups.into_iter().for_each(|group| self.check_partition(group));
         }
         self.groups.clone().into_iter().for_each(|group| self.check_retained(group));
+        self.groups.clone().into_iter().for_each(|group| self.check_bucket_caught_up(group));
         self.check_topic_isolation();
         self.check_expiry_resumed();
         self.check_source();

@@ -35,6 +35,7 @@ use crate::coverage::Coverage;
 use crate::model::client::Client;
 use crate::model::data_node::DataNode;
 use crate::model::network::{Host, LinkConditions, Network};
+use crate::model::object_store::ObjectStore;
 use crate::model::observer_node::ObserverNode;
 use crate::model::stream::Stream;
 use crate::plan::{JointFailure, Mode, Plan};
@@ -76,6 +77,7 @@ pub struct World<P: Policy> {
     pub(crate) now: Instant,
     pub(crate) rng: SimRng,
     pub(crate) net: Network,
+    pub(crate) store: ObjectStore,
     pub(crate) timing: Timing,
     queue: EventQueue,
     pub(crate) nodes: BTreeMap<NodeId, DataNode<P>>,
@@ -199,6 +201,7 @@ impl<P: Policy> World<P> {
             now: Instant::default(),
             rng,
             net: Network::new(LinkConditions::HEALTHY),
+            store: ObjectStore::default(),
             timing: timing_of(mode),
             queue: EventQueue::default(),
             nodes,
@@ -276,6 +279,7 @@ impl<P: Policy> World<P> {
             self.log(format_args!("the scenario is {scenario}"));
         }
         self.set_up_consumers();
+        self.set_up_tiering();
         if self.access.is_some() {
             self.after(Duration::from_millis(1_500), Event::ChangeAccess);
         }

@@ -255,6 +255,7 @@ impl<P: Policy> World<P> {
             self.coverage.count("topic creations requested");
             let request = AdminRequest::CreateTopic {
                 partitioner: Default::default(),
+                recovered_groups: self.is_recovered().then(Vec::new),
                 name: TOPIC.into(),
                 partitions: PARTITIONS,
                 operation: OperationId(u128::from(self.next_topic_id)),

@@ -6,3 +6,4 @@ pub mod expiry;
 pub mod majority;
 pub mod retained_records;
 pub mod stored_records;
+pub mod tiered_records;

@@ -210,6 +210,10 @@ impl<P: Policy> World<P> {
             Fault::FailInJointConsensus { duration, by } => self.joint_failure = Some((duration, by)),
             Fault::KillApplication { down } => self.kill_application(down),
             Fault::Burst { records } => self.send(records),
+            Fault::ObjectStore { fault, duration } => {
+                self.coverage.count("effective faults");
+                self.store.fail(fault, self.now + duration);
+            }
             Fault::DeleteTopic => self.delete_topic(),
             Fault::CloneDisk { target } => self.on_node(target, Self::clone_disk),
         }
@@ -349,6 +353,7 @@ impl<P: Policy> World<P> {
         self.log(format_args!("HEAL"));
         self.healed = Some(self.now);
         self.net.heal_all();
+        self.store.heal();
         self.net.conditions = LinkConditions::HEALTHY;
         self.pause_candidate = None;
         self.joint_failure = None;

@@ -111,8 +111,12 @@ impl<P: Policy> World<P> {
                     self.post_storage_event(id, NodeEvent::CompactionRequested(vec![group]));
                 }
             }
-            NodeEffect::SurveySegments { group, low_watermark: low } => {
-                let held = self.nodes[&id].segments.get(&group).map(|files| files.survey(low)).unwrap_or_default();
+            NodeEffect::SurveySegments { group, low_watermark: low, upload_start } => {
+                let held = self.nodes[&id]
+                    .segments
+                    .get(&group)
+                    .map(|files| files.survey(low, upload_start))
+                    .unwrap_or_default();
                 self.post_storage_event(id, NodeEvent::SegmentsSurveyed { group, survey: held });
             }
             NodeEffect::IndexKeys { group, table } => {
@@ -128,8 +132,14 @@ impl<P: Policy> World<P> {
                 let found = places.iter().filter_map(there).collect();
                 self.post_storage_event(id, NodeEvent::KeysFound { group, lookup: question, found });
             }
-            // The simulated storage rolls its small segments by size.
+            NodeEffect::RollSegment(group) if self.plan.tiering.is_some() => {
+                self.node_mut(id).segments.entry(group).or_default().roll();
+            }
+            // Without uploads, it is enough that the small segments roll by size.
             NodeEffect::RollSegment(_) => {}
+            NodeEffect::TieringJob { group, id: job_id, job } => self.start_job(id, group, job_id, job),
+            NodeEffect::RemoteLog { group, log } => self.on_remote_log(id, group, log),
+            NodeEffect::StartSegmentsAt { group, offset, .. } => self.on_recovered(id, group, offset),
             NodeEffect::BuildSnapshot { group, to } => self.build_snapshot(id, group, to),
             NodeEffect::InstallSnapshot { group, index, term, data } => {
                 self.install_snapshot(id, group, index, term, data);
@@ -355,6 +365,7 @@ impl<P: Policy> World<P> {
         }
         let node = self.node_mut(id);
         snapshot.segments.replace(node.segments.remove(&group).unwrap_or_default());
+        snapshot.segments.snapshot_index = index;
         let generation = snapshot.segments.generation;
         node.segments.insert(group, snapshot.segments);
         node.keys.insert(group, keys);

@@ -118,6 +118,7 @@ impl<P: Policy> World<P> {
         self.after_effects();
         self.fail_if_in_joint_consensus(id, true);
         self.check_corrupt_replicas(id);
+        self.check_tiered_replicas(id);
         self.check_handoff_holds(id, clock);
         self.clear_suspect_marker(id);
         self.schedule_node_tick(id);

@@ -212,7 +212,8 @@ impl<P: Policy> World<P> {
         let there = partition.replicas.iter().map(|(_, node)| &self.nodes[node]).filter(|node| !node.lost);
         let healthy = there.filter_map(|node| node.segments.get(&group)).filter(|files| files.bad_checksum.is_none());
         let disks: Vec<BTreeMap<_, _>> = healthy.map(|files| files.records().into_iter().collect()).collect();
-        let acknowledged_records = self.checkers.acknowledged.records(group);
+        let start = self.local_start(group);
+        let acknowledged_records = self.checkers.acknowledged.records(group).filter(|(offset, _)| *offset >= start);
         [restored, stored_records::check(now, group, acknowledged_records, &disks, partition.replicas.len())]
     }
 

@@ -27,6 +27,9 @@ const HALF_A_DAY: Duration = Duration::from_secs(12 * 3_600);
 impl<P: Policy> World<P> {
     /// Returns the retention settings of the run's topic.
     pub(crate) fn retention(&self) -> Retention {
+        if let Some(tiering) = &self.plan.tiering {
+            return tiering.retention;
+        }
         let limits = match self.mode {
             Mode::Generic | Mode::Groups => {
                 Retention { bytes: Some(GENERIC_RETENTION_BYTES), keys: Some(GENERIC_KEYS), ..Retention::default() }
@@ -98,7 +101,10 @@ impl<P: Policy> World<P> {
                 continue;
             }
             self.coverage.count("replicas with all their records");
-            let result = retained_records::check(self.now, group, id, (low, high), &held, &log);
+            let relies_on_bucket = low < high && !segments.offsets().contains(&low);
+            self.coverage.add("replicas that rely on the bucket", u64::from(relies_on_bucket));
+            let start = self.local_start(group).clamp(low, high);
+            let result = retained_records::check(self.now, group, id, (start, high), &held, &log);
             self.check(result);
         }
     }

@@ -1,0 +1,213 @@
+//! Runs the leaders' jobs on the object store, and the checks of tiered storage (protocol T1 to T5).
+//!
+//! A job lands at one instant. That may be long after it was reported as failed, or after its process has died.
+
+use std::time::Duration;
+
+use quorate_consensus::node::tiering::{JobResult, TieringJob};
+use quorate_consensus::node::NodeEvent;
+use quorate_consensus::partition::RemoteLog;
+use quorate_consensus::policy::Policy;
+use quorate_proto::ids::{GroupId, Incarnation, NodeId, Offset};
+use quorate_proto::internal::tiering_entry::Change;
+use quorate_proto::internal::{Extent, Page};
+use quorate_proto::tiering::{JobId, ObjectName};
+
+use crate::checker::durability::tiered_records;
+use crate::model::object_store::{Folder, Object, StoreFault};
+use crate::model::storage::Upload;
+use crate::world::{Event, World};
+
+/// A new leader has written its manifest and swept the folder within this time.
+const TAKEOVER_TIME: Duration = Duration::from_secs(1);
+
+/// A job that has not had its effect yet.
+#[derive(Debug)]
+pub(crate) struct JobInFlight {
+    process: (NodeId, Incarnation),
+    group: GroupId,
+    id: JobId,
+    job: TieringJob,
+    /// For an upload: what it read from the leader's segments when it started.
+    upload: Option<Upload>,
+    /// The leader gets a failure instead of the result.
+    fails: bool,
+}
+
+impl<P: Policy> World<P> {
+    /// Returns true if the run's topic is recovered from the bucket.
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.plan.tiering.as_ref().is_some_and(|tiering| tiering.recover_at.is_some())
+    }
+
+    pub(crate) fn set_up_tiering(&mut self) {
+        let Some(tiering) = &self.plan.tiering else { return };
+        self.nodes.values_mut().for_each(|node| node.tiering = tiering.limits.clone());
+        self.store.fail(StoreFault::Down, tiering.recover_at.unwrap_or_default());
+    }
+
+    /// Returns a partition's folder. That of a recovered topic starts with the manifest of an empty history.
+    fn folder(&mut self, group: GroupId) -> &mut Folder {
+        let is_recovered = self.is_recovered();
+        self.store.folders.entry(group).or_insert_with(|| {
+            let manifest = is_recovered.then(|| (ObjectName::RECOVERY, Object::Manifest(Box::default())));
+            Folder { objects: manifest.into_iter().collect() }
+        })
+    }
+
+    pub(crate) fn start_job(&mut self, node: NodeId, group: GroupId, id: JobId, job: TieringJob) {
+        let host = &self.nodes[&node];
+        let upload = match job {
+            TieringJob::Upload(from) => host.segments.get(&group).and_then(|files| files.upload(from, id)),
+            _ => None,
+        };
+        let (process, timing) = ((node, host.incarnation), self.store.draw_timing(self.now, &mut self.rng));
+        self.log(format_args!("node-{} starts {id:?} of {group}: {timing:?}", node.0));
+        if let Some(delay) = timing.fails {
+            self.after(delay, finished(process, group, id, Err("the store does not answer".to_owned())));
+            self.coverage.add("jobs that land after their failure", u64::from(timing.lands > timing.fails));
+        }
+        if let Some(delay) = timing.lands {
+            let job = JobInFlight { process, group, id, job, upload, fails: timing.fails.is_some() };
+            self.after(delay, Event::JobLands(Box::new(job)));
+        }
+    }
+
+    pub(crate) fn land_job(&mut self, JobInFlight { process, group, id, job, upload, fails }: JobInFlight) {
+        let node = &self.nodes[&process.0];
+        match node.process.as_ref().filter(|_| node.incarnation == process.1) {
+            None => self.coverage.count("jobs that land after their process"),
+            Some(running) if running.core.term(group) > Some(id.term) => {
+                self.coverage.count("jobs that land after their term");
+            }
+            Some(_) => {}
+        }
+        let result = self.run_job(group, id, job, upload);
+        self.check_bucket(group);
+        if !fails {
+            self.after(Duration::ZERO, finished(process, group, id, result));
+        }
+    }
+
+    fn run_job(&mut self, group: GroupId, id: JobId, job: TieringJob, upload: Option<Upload>) -> JobResult {
+        match job {
+            TieringJob::Recover => match self.folder(group).objects.get(&ObjectName::RECOVERY) {
+                Some(Object::Manifest(manifest)) => Ok(Some(Change::Recover((**manifest).clone()))),
+                _ => Err("there is no manifest to recover from".to_owned()),
+            },
+            TieringJob::WriteManifest(manifest) => {
+                self.write_object(group, ObjectName::Manifest(id), Object::Manifest(manifest));
+                Ok(None)
+            }
+            TieringJob::Upload(from) => {
+                let upload = upload.ok_or_else(|| format!("no local entry starts at {from}"))?;
+                self.coverage.count("segments uploaded");
+                self.coverage.add("uploads from inside a segment", u64::from(upload.is_partial));
+                self.write_object(group, upload.extent.name(), Object::Segment(upload.records));
+                Ok(Some(Change::Append(upload.extent)))
+            }
+            TieringJob::Fold(segments) => {
+                let page = Extent::page_of(id, &segments).expect("the core folds at least one segment");
+                self.coverage.count("pages written");
+                self.write_object(group, page.name(), Object::Page(segments));
+                Ok(Some(Change::Fold(page)))
+            }
+            TieringJob::Unfold(page) => {
+                self.coverage.count("pages read");
+                Ok(Some(Change::Unfold(Page { segments: self.folder(group).segments(&[page])? })))
+            }
+            TieringJob::Delete(names) => self.delete_objects(group, names, "objects deleted"),
+            TieringJob::Sweep(sweep) => {
+                let folder = self.folder(group);
+                let listed: Vec<_> = folder.segments(sweep.log.extents())?.iter().map(Extent::name).collect();
+                let names = folder.objects.keys().copied();
+                let garbage = names.filter(|name| sweep.is_garbage(*name, |_| listed.contains(name))).collect();
+                self.delete_objects(group, garbage, "orphans swept")
+            }
+        }
+    }
+
+    fn write_object(&mut self, group: GroupId, name: ObjectName, object: Object) {
+        self.log(format_args!("the store writes {name} of {group}"));
+        let result = self.checkers.tiered.wrote(self.now, group, name);
+        self.check(result);
+        self.folder(group).objects.insert(name, object);
+    }
+
+    fn delete_objects(&mut self, group: GroupId, names: Vec<ObjectName>, counter: &'static str) -> JobResult {
+        for name in names {
+            if self.store.has_fault(StoreFault::DeniesDeletes, self.now) {
+                self.coverage.count("deletions denied");
+                return Err("access denied".to_owned());
+            }
+            if self.folder(group).objects.remove(&name).is_some() {
+                self.log(format_args!("the store deletes {name} of {group}"));
+                self.coverage.count(counter);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Gives a node's readers a new remote log.
+    pub(crate) fn on_remote_log(&mut self, id: NodeId, group: GroupId, log: RemoteLog) {
+        if self.checkers.tiered.applied(group, &log) {
+            self.log(format_args!("{group} is uploaded to {:?}, and local from {}", log.end(), log.local_start()));
+            self.check_bucket(group);
+        }
+        if let Some(process) = &mut self.node_mut(id).process {
+            process.remote_logs.insert(group, log);
+        }
+    }
+
+    /// A replica has applied the `recover` entry. The simulated segments need no start offset.
+    pub(crate) fn on_recovered(&mut self, id: NodeId, group: GroupId, offset: Offset) {
+        let is_empty = self.nodes[&id].segments.get(&group).is_none_or(|files| files.entries.is_empty());
+        assert!(is_empty, "{id} starts the segments of {group} at {offset}, but has some already");
+        self.coverage.count("recoveries applied");
+    }
+
+    fn check_bucket(&mut self, group: GroupId) {
+        let Some(folder) = self.store.folders.get(&group) else { return };
+        let result = self.checkers.tiered.check_bucket(self.now, group, folder, &self.checkers.offsets);
+        self.check(result);
+    }
+
+    /// Checks after an event-loop iteration that the node's readers can find every retained record.
+    pub(crate) fn check_tiered_replicas(&mut self, id: NodeId) {
+        let node = &self.nodes[&id];
+        let Some(process) = node.process.as_ref().filter(|_| self.plan.tiering.is_some()) else { return };
+        let result = node.segments.iter().try_for_each(|(group, files)| {
+            // A snapshot that is being installed is ahead of the state machine.
+            let range = process.core.applied_range(*group).filter(|(applied, ..)| *applied >= files.snapshot_index);
+            let Some((_, low, high)) = range else { return Ok(()) };
+            let remote = process.remote_logs.get(group).map(RemoteLog::extents).unwrap_or_default();
+            tiered_records::check_replica(self.now, (*group, id), low..high, remote, files.offsets())
+        });
+        self.check(result);
+    }
+
+    /// Returns the first offset that all replicas must keep in their segments. Zero unless the topic is tiered.
+    pub(crate) fn local_start(&self, group: GroupId) -> Offset {
+        let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
+        let states = processes.filter_map(|process| process.core.state_machine(group));
+        let start = states.map(|state| state.low_watermark().max(state.remote().local_start())).max();
+        start.filter(|_| self.plan.tiering.is_some()).unwrap_or_default()
+    }
+
+    /// Checks at the end of a run that the bucket holds the retained records and nothing else.
+    pub(crate) fn check_bucket_caught_up(&mut self, group: GroupId) {
+        let is_settled = self.leader_changed_at.get(&group).is_some_and(|at| self.now.since(*at) >= TAKEOVER_TIME);
+        let leader =
+            self.checkers.serving.holder(self.now, group).filter(|_| is_settled && self.plan.tiering.is_some());
+        let state = leader.and_then(|id| self.nodes[&id].process.as_ref()?.core.state_machine(group));
+        let Some(state) = state else { return };
+        let result =
+            tiered_records::check_caught_up(self.now, group, state, self.store.folders.entry(group).or_default());
+        self.coverage.count("buckets that caught up");
+        self.check(result);
+    }
+}
+
+fn finished((node, incarnation): (NodeId, Incarnation), group: GroupId, id: JobId, result: JobResult) -> Event {
+    Event::ToNode(node, incarnation, Box::new(NodeEvent::TieringJobFinished { group, id, result: Box::new(result) }))
+}
