@@ -27,3 +27,9 @@ impl From<quorate_client::Refusal> for Error {
         Self(refusal.to_string())
     }
 }
+
+impl From<quorate_bucket::BucketError> for Error {
+    fn from(error: quorate_bucket::BucketError) -> Self {
+        Self(error.to_string())
+    }
+}

@@ -6,13 +6,15 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use quorate_client::{Offset, StartAt};
+use quorate_client::{Offset, Retention, StartAt};
 
 use super::harness::{Harness, ProgressFn};
 use super::report::{CatchUpFigures, Report};
 use super::target::Target;
+use super::tiered::{RemoteBacklog, TieredSettings};
 use crate::audit::end_offsets;
 use crate::cluster::ClusterAccess;
+use crate::measure::ms;
 use crate::workload::{LoadSpec, LoadTracker, OpenLoop};
 use crate::Error;
 
@@ -34,14 +36,25 @@ pub struct CatchUpSettings {
     pub warm_up: Duration,
     /// How long publish latency is measured before the readers start.
     pub baseline: Duration,
+    /// Read the backlog from an object store. Needs a private cluster.
+    pub tiered: Option<TieredSettings>,
 }
 
 /// Measures read throughput and publish latency, then audits the backlog and the concurrent load.
 ///
 /// # Errors
 /// The cluster cannot be started, reached or read.
-pub async fn catch_up(target: Target, settings: &CatchUpSettings, progress: ProgressFn<'_>) -> Result<Report, Error> {
-    let bench = Harness::prepare(target, 1, progress).await?;
+pub async fn catch_up(
+    mut target: Target,
+    settings: &CatchUpSettings,
+    progress: ProgressFn<'_>,
+) -> Result<Report, Error> {
+    let mut remote = match &settings.tiered {
+        Some(tiered) => Some(RemoteBacklog::prepare(tiered, &mut target).await?),
+        None => None,
+    };
+    let retention = Retention { tiered: remote.is_some(), ..Retention::default() };
+    let bench = Harness::prepare_with(target, 1, retention, progress).await?;
     let spec =
         |run_id| LoadSpec { idempotency_keys: false, ..LoadSpec::one_producer(&bench.topic, run_id, settings.size) };
     let start = end_offsets(&bench.client, &bench.topic).await?;
@@ -49,6 +62,10 @@ pub async fn catch_up(target: Target, settings: &CatchUpSettings, progress: Prog
     progress(&format!("writing a backlog of {records} records"));
     let backlog = OpenLoop::start(&bench.client, spec(!bench.run_id), FILL_RATE, Some(records)).await?.wait().await?;
     let end = end_offsets(&bench.client, &bench.topic).await?;
+    if let Some(remote) = &mut remote {
+        progress("waiting until the backlog is only in the object store");
+        remote.offload(&bench, end[0].1).await?;
+    }
 
     let load = OpenLoop::start(&bench.client, spec(bench.run_id), settings.rate, None).await?;
     let figures = measure(&bench, settings, &load.tracker, start[0].1..end[0].1, progress).await;
@@ -56,8 +73,14 @@ pub async fn catch_up(target: Target, settings: &CatchUpSettings, progress: Prog
     // Stop the load even if the measurement failed.
     let stats = load.stop().await?;
 
-    let mut report = Report::new("catch-up");
-    report.catch_up = Some(figures?);
+    let (figures, mut report) = (figures?, Report::new("catch-up"));
+    if let Some((remote, tiered)) = remote.as_ref().zip(settings.tiered.as_ref()) {
+        progress("reading the same objects with plain GETs");
+        report.tiered = Some(remote.compare(&bench, settings.readers, figures.catch_up_mb_s).await?);
+        report.set("object_store", if tiered.location.is_s3() { "s3" } else { "file" });
+        report.set("store_latency_ms", ms(tiered.latency.unwrap_or_default()));
+    }
+    report.catch_up = Some(figures);
     report.set("backlog", settings.backlog);
     report.set("rate", settings.rate);
     report.set("readers", settings.readers);

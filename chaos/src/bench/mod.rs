@@ -6,7 +6,7 @@
 //! - `large`: large records, with a consumer group.
 //! - `soak`: a long run, with its pauses and the trends of memory and file descriptors.
 //! - [`failover()`]: the acknowledgement gap that a client sees during a fault.
-//! - `catch_up`: read throughput from a backlog, and publish latency in the meantime.
+//! - `catch_up`: read throughput from a backlog, and publish latency in the meantime. `tiered` adds an object store.
 //! - `consume`: a consumer group's throughput, and end-to-end latency.
 //!
 //! [`Benchmark`] runs any one of them, and [`suite()`] runs them all. `target` is the cluster, `harness` prepares the
@@ -28,6 +28,7 @@ mod soak;
 mod steady;
 mod suite;
 mod target;
+mod tiered;
 
 pub use benchmark::Benchmark;
 pub use catch_up::CatchUpSettings;
@@ -42,3 +43,4 @@ pub use report::{BusyThread, CatchUpFigures, ConsumeFigures, EndToEnd, FailoverF
 pub use soak::{Bucket, Pause, ProcessResources, ProcessSample, SlowWal, SoakFigures, SoakSettings};
 pub use suite::{suite, Outcome, Run, RunResult, Suite, Threshold};
 pub use target::{RunningCluster, Target};
+pub use tiered::{TieredFigures, TieredSettings};

@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::ladder::LadderFigures;
 use super::live_group::GroupFigures;
 use super::soak::SoakFigures;
+use super::tiered::TieredFigures;
 use crate::audit::Audit;
 use crate::measure::probe::MachineLimits;
 use crate::measure::usage::{ThreadUsage, Usage, CLIENT};
@@ -65,6 +66,9 @@ pub struct Report {
     /// Set by `catch-up`.
     #[serde(flatten)]
     pub catch_up: Option<CatchUpFigures>,
+    /// Set by `catch-up --tiered`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tiered: Option<TieredFigures>,
     /// Set by `consume`.
     #[serde(flatten)]
     pub consume: Option<ConsumeFigures>,

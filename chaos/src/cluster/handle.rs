@@ -40,12 +40,20 @@ pub struct LaunchOptions {
     pub secure: bool,
     /// The value of `quorate dev --shards`. `None` leaves the number of shards to the nodes.
     pub shards: Option<&'static str>,
+    /// Variables for the cluster's processes and for [`Cluster::command`], such as settings and credentials.
+    pub environment: Vec<(&'static str, String)>,
 }
 
 /// The options of a test. Its nodes have different numbers of shards, whatever the machine's size.
 impl From<&Path> for LaunchOptions {
     fn from(binary: &Path) -> Self {
-        Self { binary: binary.to_owned(), wal_size: DEV_WAL_SIZE.to_owned(), secure: false, shards: Some("3,2,1") }
+        Self {
+            binary: binary.to_owned(),
+            wal_size: DEV_WAL_SIZE.to_owned(),
+            secure: false,
+            shards: Some("3,2,1"),
+            environment: Vec::new(),
+        }
     }
 }
 
@@ -57,6 +65,7 @@ pub struct Cluster {
     wal_size: String,
     secure: bool,
     shards: Option<&'static str>,
+    environment: Vec<(&'static str, String)>,
     ports: ReservedPorts,
     files: FileLayout,
     _temporary: Option<tempfile::TempDir>,
@@ -179,7 +188,7 @@ impl Cluster {
     }
 
     fn not_started(
-        LaunchOptions { binary, wal_size, secure, shards }: LaunchOptions,
+        LaunchOptions { binary, wal_size, secure, shards, environment }: LaunchOptions,
         files: FileLayout,
         temporary: Option<tempfile::TempDir>,
         restart_observers: &'static str,
@@ -190,6 +199,7 @@ impl Cluster {
             wal_size,
             secure,
             shards,
+            environment,
             ports,
             files,
             _temporary: temporary,
@@ -295,6 +305,7 @@ impl Cluster {
     #[must_use]
     pub fn dev_command(&self) -> Command {
         let mut command = Command::new(&self.binary);
+        command.envs(self.environment.clone());
         command.arg("dev").arg("--data").arg(&self.files.root);
         command.arg("--port-base").arg(self.ports.ports.base.to_string());
         command.arg("--restart-observers").arg(self.restart_observers);
@@ -312,6 +323,7 @@ impl Cluster {
     #[must_use]
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.binary);
+        command.envs(self.environment.clone());
         command.env("QUORATE_OBSERVERS", self.observers().join(",")).stdin(Stdio::null());
         if self.secure {
             command.env("QUORATE_PROFILE", self.files.admin_profile());
@@ -452,6 +464,7 @@ impl Cluster {
             None => Command::new(&self.binary),
         };
         let child = command
+            .envs(self.environment.clone())
             .env(variable, value)
             .arg(kind)
             .arg("--config")

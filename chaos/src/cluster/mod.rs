@@ -6,7 +6,8 @@
 //! - [`health`]: what keeps a cluster from being healthy.
 //! - [`layout`]: the ports and files of a `quorate dev` cluster.
 //! - [`process`]: signals and `/proc`. [`parent_pipe`]: makes processes exit when their parent does.
-//! - [`fault`]: every fault. It uses [`network`] for namespaces and [`volume`] for file systems.
+//! - [`fault`]: every fault of a host. It uses [`network`] for namespaces and [`volume`] for file systems.
+//! - [`store`]: a private object store, and its faults.
 
 mod access;
 pub mod fault;
@@ -17,6 +18,7 @@ pub mod layout;
 pub mod network;
 pub mod parent_pipe;
 pub mod process;
+pub mod store;
 mod view;
 pub mod volume;
 

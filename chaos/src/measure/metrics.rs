@@ -48,13 +48,13 @@ pub async fn scrape_secure(address: SocketAddr, security: &SecurityConfig) -> io
     tokio::time::timeout(TIMEOUT, exchange).await?
 }
 
-/// The sum of a metric's samples over all labels; `None` if there is none.
+/// The sum of a metric's samples over all labels, or one series such as `name{label="value"}`; `None` if there is none.
 #[must_use]
 pub fn sample(page: &str, name: &str) -> Option<f64> {
     let mut sum = None;
     for line in page.lines().filter(|line| !line.starts_with('#')) {
         let Some((series, value)) = line.rsplit_once(' ') else { continue };
-        if series.split('{').next() == Some(name) {
+        if series == name || series.split('{').next() == Some(name) {
             sum = Some(sum.unwrap_or(0.0) + value.parse::<f64>().unwrap_or(f64::NAN));
         }
     }

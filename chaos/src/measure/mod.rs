@@ -5,6 +5,7 @@
 //! - `trend`: whether a quantity has levelled off.
 //! - [`metrics`]: scrapes a node's Prometheus endpoint.
 //! - [`slo`]: summarises the failovers that the observers recorded.
+//! - [`tiering`]: requests to the object store, and the progress of uploads.
 //! - [`usage`]: CPU time and disk writes of processes.
 //! - [`probe`]: the machine's own disk and loopback limits.
 
@@ -13,6 +14,7 @@ pub mod metrics;
 mod pauses;
 pub mod probe;
 pub mod slo;
+pub mod tiering;
 mod timeline;
 mod trend;
 pub mod usage;

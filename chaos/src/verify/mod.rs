@@ -128,6 +128,38 @@ pub async fn verify(
     Ok(Comparison { topic, partition: partition.partition, group, from, to, results, differences })
 }
 
+/// Has the leader read all of a partition's objects from the object store, and check them against the digest chain in
+/// its log. The only result is the leader's, and each difference is a missing or corrupt object.
+///
+/// # Errors
+/// The observers do not answer.
+pub async fn verify_remote(
+    client: &Client,
+    partition: &PartitionDescription,
+    bytes_per_second: u64,
+    progress: &ScanProgress,
+) -> Result<Comparison, Error> {
+    let nodes = client.admin().list_nodes().await?.nodes;
+    // The leader may have changed while earlier partitions were verified.
+    let mut partition = client.admin().describe_partition(&partition.topic, PartitionNo(partition.partition)).await?;
+    partition.replicas.retain(|replica| replica.node == partition.leader_node);
+    let request = VerifyRequest { remote: true, bytes_per_second, ..request(&partition, 0, 0) };
+    let mut results = scan_all(client, &partition, &nodes, &request, progress).await;
+    if results.is_empty() {
+        results.push(ReplicaResult {
+            node: "the leader".to_owned(),
+            replica: 0,
+            scan: Err("the partition has no leader".to_owned()),
+        });
+    }
+    let differences = with_faults(&results, Vec::new());
+    let intact = results.iter().flat_map(|result| &result.scan).flat_map(|scan| scan.digests.keys().copied());
+    let offsets = intact.chain(differences.iter().flat_map(|found| [found.from, found.to]));
+    let (from, to) = (offsets.clone().min().unwrap_or_default(), offsets.max().unwrap_or_default());
+    let PartitionDescription { topic, partition, group_id: group, .. } = partition;
+    Ok(Comparison { topic, partition, group, from, to, results, differences })
+}
+
 /// Compares the replicas' digests at offset `end`, which must be a committed end of the log. Returns the bytes read.
 ///
 /// A digest covers every record before it, so this compares the whole history. Each replica reads only the segment that
@@ -176,7 +208,7 @@ fn request(partition: &PartitionDescription, from: u64, to: u64) -> VerifyReques
     }
 }
 
-/// The low watermark and the end, from the leader or else from its last report to the observers.
+/// The first local offset and the end, from the leader or else from its last report to the observers.
 async fn range(client: &Client, partition: &PartitionDescription) -> (u64, u64) {
     let offset = |at| async move {
         let call = client.list_offset(&partition.topic, PartitionNo(partition.partition), at);
@@ -185,7 +217,8 @@ async fn range(client: &Client, partition: &PartitionDescription) -> (u64, u64) 
     let to = offset(StartAt::Latest).await;
     let from = if to.is_some() { offset(StartAt::Earliest).await } else { None };
     let to = to.unwrap_or(partition.high_watermark);
-    (from.unwrap_or(partition.low_watermark).min(to), to)
+    let local_start = partition.tiering.as_ref().map_or(0, |tiering| tiering.local_start);
+    (from.unwrap_or(partition.low_watermark).max(local_start).min(to), to)
 }
 
 async fn scan_all(

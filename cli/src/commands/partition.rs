@@ -160,6 +160,7 @@ pub fn to_json(p: &PartitionDescription) -> Value {
         "low_watermark": p.low_watermark,
         "high_watermark": p.high_watermark,
         "oldest_record_us": (p.oldest_record_us != 0).then_some(p.oldest_record_us),
+        "tiering": crate::commands::topic::tiering::to_json(p),
         "keys_since_us": (p.keys_since_us != 0).then_some(p.keys_since_us),
         "key_window_shortened": p.key_window_shortened,
         "shed_priorities": (!p.shed_priorities.is_empty()).then(|| p.shed_priorities.clone()),

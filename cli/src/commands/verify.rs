@@ -5,12 +5,13 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_chaos::verify::{verify, Comparison, Difference, ReplicaResult, ScanProgress};
+use quorate_chaos::verify::{verify, verify_remote, Comparison, Difference, ReplicaResult, ScanProgress};
 use quorate_proto::v1::PartitionDescription;
 use quorate_server::{check, CheckedDir, CheckedPartition};
 use serde_json::{json, Value};
 
 use crate::commands::partition::topic_or_partition;
+use crate::commands::topic::tiering::uses_object_store;
 use crate::support::connect::{client, with_timeout};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
@@ -25,6 +26,9 @@ Every replica reads its files from disk, validates all checksums and computes th
 Differences are reported by partition, offsets and node. A damaged replica is then repaired
 automatically.
 
+With --remote, the leaders of tiered topics read every object from the object store instead, and
+check it against the digest chain in the partition's log.
+
 With --data-dir, the directory of a stopped node is checked instead, without changing it.
 
 The exit code is 12 if anything differs or is damaged, and 10 if a replica did not answer.
@@ -32,6 +36,7 @@ The exit code is 12 if anything differs or is damaged, and 10 if a replica did n
 Examples:
   quorate verify
   quorate verify orders/0 --output json
+  quorate verify ledger --remote
   quorate verify --data-dir /var/lib/quorate/node-1")]
 pub struct VerifyArgs {
     /// Topics or partitions (orders, orders/0); a final slash marks a topic [default: all]
@@ -39,8 +44,11 @@ pub struct VerifyArgs {
     /// Maximum read rate of each node, in MiB per second
     #[arg(long, value_name = "MIB", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=65_536))]
     rate: u64,
+    /// Check the records in the object store instead of those on the replicas
+    #[arg(long)]
+    remote: bool,
     /// Check this data directory of a stopped node
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["targets", "rate"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["targets", "rate", "remote"])]
     pub data_dir: Option<PathBuf>,
     /// The node's `wal_dir` [default: `wal` in the data directory]
     #[arg(long, value_name = "DIR", requires = "data_dir")]
@@ -50,14 +58,28 @@ pub struct VerifyArgs {
 pub async fn online(args: VerifyArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let client = client(global).await?;
     let topics = with_timeout(global, "verify", async { Ok(client.admin().list_topics().await?.topics) }).await?;
+    let tiered: Vec<String> =
+        topics.iter().filter(|topic| uses_object_store(topic)).map(|topic| topic.name.clone()).collect();
     let all: Vec<PartitionDescription> = topics.into_iter().flat_map(|topic| topic.partition).collect();
-    let chosen = select_partitions(all, &args.targets)?;
+    let mut chosen = select_partitions(all, &args.targets)?;
+    if args.remote {
+        chosen.retain(|partition| tiered.contains(&partition.topic));
+        if chosen.is_empty() {
+            return Err(CliError::usage("there is nothing to verify: --remote is for tiered topics"));
+        }
+    }
+    let has_remote = chosen.iter().any(|partition| tiered.contains(&partition.topic));
     let progress = ScanProgress::default();
     let work = async {
         let mut comparisons = Vec::with_capacity(chosen.len());
         for (n, partition) in chosen.iter().enumerate() {
             let name = format!("{}/{} ({} of {})", partition.topic, partition.partition, n + 1, chosen.len());
-            let one = verify(&client, partition, args.rate << 20, &progress);
+            let one = async {
+                match args.remote {
+                    true => verify_remote(&client, partition, args.rate << 20, &progress).await,
+                    false => verify(&client, partition, args.rate << 20, &progress).await,
+                }
+            };
             comparisons.push(with_progress(one, &name, &progress, output).await?);
         }
         Ok::<_, CliError>(comparisons)
@@ -78,8 +100,13 @@ pub async fn online(args: VerifyArgs, global: &GlobalArgs, output: &Output) -> R
             "identical": comparisons.iter().all(|v| v.differences.is_empty() && v.is_complete()),
             "partitions": comparisons.iter().map(to_json).collect::<Vec<_>>(),
         }));
+    } else if args.remote {
+        show_remote(&comparisons, output);
     } else {
         show(&comparisons, progress.get().0, output);
+        if has_remote {
+            output.note("The object store was not read. `quorate verify --remote` checks it.");
+        }
     }
     Ok(if comparisons.iter().any(|comparison| !comparison.differences.is_empty()) {
         Exit::VerificationFailed.into()
@@ -166,6 +193,31 @@ fn difference(difference: &Difference) -> Value {
         "nodes": difference.nodes,
         "message": difference.what,
     })
+}
+
+fn show_remote(comparisons: &[Comparison], output: &Output) {
+    let name = |comparison: &Comparison| format!("{}/{}", comparison.topic, comparison.partition);
+    let rows = comparisons.iter().map(|comparison| {
+        let read = comparison.results.iter().flat_map(|result| &result.scan).map(|scan| scan.read).sum();
+        let result = match (comparison.differences.is_empty(), comparison.is_complete()) {
+            (false, _) => "DAMAGED",
+            (true, true) => "intact",
+            (true, false) => "not verified",
+        };
+        vec![name(comparison), range(comparison.from, comparison.to), format_size(read), result.to_owned()]
+    });
+    output.table(&["partition", "remote offsets", "size", "result"], rows.collect(), &[2]);
+    for comparison in comparisons {
+        for found in &comparison.differences {
+            output.item(&format!("{}, offsets {}: {}", name(comparison), range(found.from, found.to), found.what));
+        }
+        for why in comparison.results.iter().filter_map(|result| result.scan.as_ref().err()) {
+            output.item(&format!("{}: {why}", name(comparison)));
+        }
+    }
+    if comparisons.iter().any(|comparison| !comparison.differences.is_empty()) {
+        output.line("Runbook: docs/runbooks/object-damaged.md");
+    }
 }
 
 fn show(comparisons: &[Comparison], read: u64, output: &Output) {

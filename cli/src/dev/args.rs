@@ -15,6 +15,7 @@ Ctrl-C stops every process. The data is kept for the next start.
 Examples:
   quorate dev
   quorate dev --secure --data quorate-secure
+  quorate dev --object-store file:///tmp/quorate-objects
   quorate dev --data /tmp/second --port-base 7400")]
 pub struct DevArgs {
     /// Directory for all data and logs; created if it is missing
@@ -35,6 +36,9 @@ pub struct DevArgs {
     /// Use TLS, authentication and ACLs, as a production cluster does
     #[arg(long)]
     pub secure: bool,
+    /// Store for tiered topics: s3://BUCKET/PREFIX, or file:///FOLDER, which is created [default: as before, or none]
+    #[arg(long, value_name = "URL")]
+    pub object_store: Option<String>,
     /// Delay before an observer that has exited is restarted, or `never`
     #[arg(long, value_name = "DELAY", default_value = "20s", value_parser = parse_restart_delay)]
     pub restart_observers: RestartDelay,

@@ -20,6 +20,7 @@ pub fn show(setup: &Setup, state: &ClusterState, elapsed: Duration, output: &Out
             "kafka": setup.ports.bootstrap_servers(),
             "console": setup.console(),
             "profile": setup.profile(),
+            "object_store": setup.object_store,
             "topic": TOPIC,
             "started_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
         }));
@@ -90,8 +91,11 @@ fn diagram(setup: &Setup, state: &ClusterState, elapsed: Duration) -> Vec<String
         format!("   * observer leader.   Data and logs: {}", setup.display_path.display()),
         String::new(),
         format!("   Web console: {}", setup.console()),
-        String::new(),
     ]);
+    // The URL's parameters would not fit on the line.
+    let store = setup.object_store.as_deref().and_then(|url| url.split('?').next());
+    lines.extend(store.map(|url| format!("   Object store: {url}")));
+    lines.push(String::new());
     lines
 }
 
@@ -113,6 +117,11 @@ fn commands(program: &str, setup: &Setup, state: &ClusterState) -> Vec<String> {
     lines.push(format!("  {program} consume {TOPIC} --from earliest --count 999"));
     lines.push("  # or with any Kafka client".to_owned());
     lines.extend(kcat(setup));
+    if setup.object_store.is_some() {
+        lines.push("  # upload them to the object store, and see the progress".to_owned());
+        lines.push(format!("  {program} topic alter {TOPIC} --tiered"));
+        lines.push(format!("  {program} topic describe {TOPIC}"));
+    }
     if let Some((name, pid, partition)) = leader(state) {
         lines.push(format!("  # kill the leader of {TOPIC}/{partition} ({name}) while you publish"));
         lines.push(format!("  kill -9 {pid}"));

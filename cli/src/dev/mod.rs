@@ -1,11 +1,12 @@
 //! `quorate dev`: runs a whole cluster on this machine as separate processes, until Ctrl-C.
 //!
 //! `setup` and `certificates` prepare the directory, `processes` runs the nodes, `ready` waits until they serve, and
-//! `banner` prints the result.
+//! `banner` prints the result. `object_store` configures and checks the store of tiered topics.
 
 mod args;
 mod banner;
 mod certificates;
+mod object_store;
 mod processes;
 mod ready;
 mod setup;
@@ -51,6 +52,9 @@ pub async fn run(args: &DevArgs, output: &Output) -> Result<ExitCode, CliError> 
         }
     };
     banner::show(setup, &state, started.elapsed(), output);
+    if let Some(url) = &setup.object_store {
+        tokio::spawn(object_store::warn_if_unusable(url.clone()));
+    }
     tokio::select! {
         biased;
         () = signals.recv() => {}

@@ -14,6 +14,7 @@ use rand::Rng;
 use rustix::fs::{flock, FlockOperation};
 
 use super::args::DevArgs;
+use super::object_store;
 use crate::provision;
 use crate::support::error::CliError;
 
@@ -33,12 +34,15 @@ pub struct Setup {
     pub binary: PathBuf,
     /// For each data node, a process in its network namespace. Empty without namespaces.
     pub hosts: Vec<u32>,
+    /// The URL of the object store.
+    pub object_store: Option<String>,
     _lock: File,
 }
 
 impl Setup {
     /// Creates or checks the directory, locks it, checks the ports, and writes the configuration files.
     pub fn prepare(args: &DevArgs) -> Result<Self, CliError> {
+        let bucket = args.object_store.as_deref().map(object_store::open).transpose()?;
         let display_path = args.data.clone();
         let io = |what: &str, e: std::io::Error| CliError::error(format!("{what} {}: {e}", display_path.display()));
         fs::create_dir_all(&display_path).map_err(|e| io("cannot create", e))?;
@@ -67,6 +71,12 @@ impl Setup {
             super::certificates::prepare(&files, ports, cluster)?;
         }
         write_orders(&files).map_err(|e| io("cannot write to", e))?;
+        if let Some(folder) = bucket.as_ref().and_then(|bucket| bucket.local_root()) {
+            // The check after the start reports a folder that is still missing.
+            let _ = fs::create_dir_all(folder);
+        }
+        let object_store = args.object_store.clone().or_else(|| object_store::previous_url(&files));
+        let store_settings = object_store.as_deref().map(object_store::settings).unwrap_or_default();
         let write = |name: String, text: String| {
             let tls = if args.secure { provision::tls_table(&files.certificates(&name)) } else { String::new() };
             fs::write(files.config(&name), text + &tls).map_err(|e| io("cannot write to", e))
@@ -74,7 +84,7 @@ impl Setup {
         let mut shards = args.shards.iter().cycle().map(|count| format!("shards = {count}\n"));
         for id in 1..=ports.nodes {
             let config = node_config(&files, ports, cluster, id, &args.wal_size) + &shards.next().unwrap_or_default();
-            write(format!("node-{id}"), config)?;
+            write(format!("node-{id}"), config + &store_settings)?;
         }
         let admin = if args.secure { format!("initial_admin = \"{}\"\n", provision::ADMIN) } else { String::new() };
         for id in 1..=NODES {
@@ -82,7 +92,16 @@ impl Setup {
         }
         let parent_pipe = ParentPipe::new().map_err(|e| CliError::error(format!("cannot create a pipe: {e}")))?;
         let binary = std::env::current_exe().map_err(|e| CliError::error(format!("cannot locate this binary: {e}")))?;
-        Ok(Self { files, display_path, ports, parent_pipe, binary, hosts: args.hosts.clone(), _lock: lock })
+        Ok(Self {
+            files,
+            display_path,
+            ports,
+            parent_pipe,
+            binary,
+            hosts: args.hosts.clone(),
+            object_store,
+            _lock: lock,
+        })
     }
 
     /// The log directory, for display.
@@ -297,6 +316,7 @@ mod tests {
             wal_size: "dev".to_owned(),
             hosts: Vec::new(),
             secure: false,
+            object_store: None,
         }
     }
 

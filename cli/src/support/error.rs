@@ -3,6 +3,7 @@
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
+use quorate_bucket::BucketError;
 use quorate_client::{ConnectError, ConnectErrorKind, ProfileError, Reason, Refusal, SendError};
 use serde_json::json;
 
@@ -161,6 +162,17 @@ impl From<ConnectError> for CliError {
             }
         };
         Self { reason: Reason::Unreachable.as_str_name(), retryable, ..Self::error(format!("{error}\n{help}")) }
+    }
+}
+
+impl From<BucketError> for CliError {
+    fn from(error: BucketError) -> Self {
+        let (reason, retryable) = match error {
+            BucketError::Invalid(what) => return Self::usage(what),
+            BucketError::Unavailable(_) => (Reason::ObjectStoreUnavailable, true),
+            BucketError::Missing(_) | BucketError::Corrupt(..) => (Reason::Corrupt, false),
+        };
+        Self { reason: reason.as_str_name(), retryable, ..Self::error(error.to_string()) }
     }
 }
 

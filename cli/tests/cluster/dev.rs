@@ -1,12 +1,13 @@
 //! `quorate dev`: start, stop, restart, and startup errors.
 
+use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use quorate_chaos::cluster::layout::ReservedPorts;
-use quorate_chaos::cluster::process::ProcessId;
+use quorate_chaos::cluster::process::{descendants, ProcessId};
 
-use crate::common::{binary, cluster, pipe, quorate, quorate_offline, CommandOutput};
+use crate::common::{binary, cluster, pipe, quorate, quorate_offline, until, CommandOutput};
 
 /// Waits until all the processes have exited.
 fn wait_gone(pids: &[ProcessId]) {
@@ -51,6 +52,33 @@ fn dev_prints_next_steps_and_keeps_its_data_across_restarts() {
     assert_eq!(read.stdout, b"kept over a restart\n");
     let again = quorate(&cluster, &["topic", "describe", "orders", "--output", "json"]).ok().json();
     assert_eq!(again["topic_id"], topic["topic_id"], "the topic is the same, not re-created");
+}
+
+#[test]
+fn dev_creates_and_remembers_its_object_store_and_starts_without_it() {
+    let (mut cluster, dir) = (cluster(), tempfile::tempdir().expect("a directory"));
+    cluster.kill_all();
+    let refused = CommandOutput::from(cluster.dev_command().arg("--object-store=ftp://a").output().expect("runs"));
+    assert!(refused.code() == 2 && refused.stderr.contains("s3://BUCKET"), "{}", refused.stderr);
+
+    let folder = dir.path().join("objects");
+    let url = format!("file://{}", folder.display());
+    let mut dev = cluster.dev_command().args(["--object-store", &url]).stdout(Stdio::piped()).spawn().expect("runs");
+    let shown = BufReader::new(dev.stdout.as_mut().expect("piped"))
+        .lines()
+        .map_while(Result::ok)
+        .take_while(|line| !line.starts_with("Next"))
+        .any(|line| line.contains(&url));
+    let pids = descendants(ProcessId(dev.id()));
+    dev.kill().and_then(|()| dev.wait()).expect("our child");
+    wait_gone(&pids);
+    assert!(shown, "the banner names the store");
+
+    std::fs::remove_dir_all(&folder).expect("the folder was created");
+    cluster.restart().unwrap_or_else(|e| panic!("{e}"));
+    for text in [format!("Object store: {url}").as_str(), "warning: cannot write objects"] {
+        until(text, || cluster.dev_output().contains(text).then_some(()));
+    }
 }
 
 #[test]

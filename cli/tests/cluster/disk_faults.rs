@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(90);
 /// Size of a node's data directory in MiB. `quorate dev` uses thresholds of 128 and 64 MiB, and 16 MiB of ballast.
 const DATA: u64 = 320;
 
-fn on_small_disks() -> Cluster {
+pub fn on_small_disks() -> Cluster {
     let mount = |files: &FileLayout| {
         (1..=NODES).map(|id| Volume::in_memory(&files.data(&format!("node-{id}")), DATA, 4_000).map(Arc::new)).collect()
     };

@@ -28,6 +28,7 @@ mod repair;
 mod scaling;
 mod security;
 mod settings;
+mod tiering;
 mod tutorial;
 mod upgrade;
 mod wal_damage;

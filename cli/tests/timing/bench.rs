@@ -63,6 +63,23 @@ fn bench_measures_a_leader_killed_with_the_observer_leader() {
 }
 
 #[test]
+#[ignore = "long: another benchmark"]
+fn tiered_catch_up_reads_its_whole_backlog_from_the_store() {
+    let _exclusive = crate::exclusive();
+    let report = bench("catch-up --tiered --backlog 16MiB --rate 100 --seconds 0.2 --warm-up 0");
+    let figure = |name: &str| report["tiered"][name].as_f64().unwrap_or_else(|| panic!("no {name}: {report}"));
+    assert!(figure("store_read_bytes") >= f64::from(16 << 20), "{report}");
+    assert!(figure("plain_get_mb_s") > 0.0 && (256.0..2_048.0).contains(&figure("requests_per_gib")), "{report}");
+}
+
+#[test]
+fn store_latency_requires_an_s3_server() {
+    let _exclusive = crate::exclusive();
+    let done = quorate_offline(&["bench", "catch-up", "--tiered", "--store-latency", "50ms"]);
+    assert!(done.code() == 2 && done.stderr.contains("endpoint=http://"), "{}", done.stderr);
+}
+
+#[test]
 fn bench_measures_a_paused_leader_host() {
     let _exclusive = crate::exclusive();
     assert!(failover("--fault pause")["phases_ms"]["elected"].is_number());

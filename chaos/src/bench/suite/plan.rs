@@ -57,7 +57,8 @@ impl Scale {
         let (in_flight, groups) = self.pick((4_096, vec![1, 5]), (16, vec![2]));
         let consume = ConsumeSettings { in_flight, rate, groups, size, warm_up, duration, partitions };
         let (backlog, baseline) = (self.pick(1 << 30, 1 << 20), duration / 2);
-        let catch_up = CatchUpSettings { backlog, rate: rate / 5.0, readers: 2, size: 1_024, warm_up, baseline };
+        let catch_up =
+            CatchUpSettings { backlog, rate: rate / 5.0, readers: 2, size: 1_024, warm_up, baseline, tiered: None };
         let soak = FixedRate { duration: self.pick(Duration::from_secs(90), duration), ..self.orders(rate * 4.0) };
         let soak = SoakSettings { load: soak, retention_bytes: 64 << 20 };
         [

@@ -46,6 +46,8 @@ pub fn builtin() -> impl Iterator<Item = (Plan, &'static str)> {
         "disk-wiped",
         "flipped-bit",
         "power-cut",
+        "object-store-down",
+        "leader-killed-during-upload",
         "two-observers-lost",
         "rolling-restart",
         "handoff-storm",

@@ -77,6 +77,10 @@ pub enum FaultKind {
     FlipBit,
     /// Every process is killed, and every file system loses what was not flushed.
     PowerCut,
+    /// Every request to the object store fails.
+    ObjectStoreDown,
+    /// As `Kill`, while the victim writes a segment to the object store.
+    KillDuringUpload,
 }
 
 /// What a fault needs from the cluster that it runs on.
@@ -90,6 +94,8 @@ pub enum Requirement {
     Networks,
     /// A private cluster with a file system for each process. Needs root.
     Volumes,
+    /// A private cluster with a tiered canary topic.
+    ObjectStore,
 }
 
 /// Which packets a `cut` drops.
@@ -140,6 +146,7 @@ impl FaultKind {
             Self::KillHost | Self::Restart | Self::DiskWipe | Self::FlipBit => Requirement::PrivateCluster,
             Self::Cut | Self::Loss | Self::Delay | Self::Bandwidth => Requirement::Networks,
             Self::DiskFull | Self::DiskHang | Self::PowerCut => Requirement::Volumes,
+            Self::ObjectStoreDown | Self::KillDuringUpload => Requirement::ObjectStore,
         }
     }
 
@@ -152,7 +159,7 @@ impl FaultKind {
     /// Whether the fault has an effect only while it lasts.
     fn needs_duration(self) -> bool {
         self.requirement() == Requirement::Networks
-            || matches!(self, Self::Pause | Self::Handoff | Self::DiskFull | Self::DiskHang)
+            || matches!(self, Self::Pause | Self::Handoff | Self::DiskFull | Self::DiskHang | Self::ObjectStoreDown)
     }
 }
 
@@ -192,16 +199,17 @@ impl Fault {
 
     /// `table` is this fault's place in the plan, for error messages.
     pub(super) fn validate(&self, table: &str, cluster: ClusterKind) -> Result<(), Error> {
-        use FaultKind::{Bandwidth, Cut, Delay, Handoff, Loss, PowerCut};
+        use FaultKind::{Bandwidth, Cut, Delay, Handoff, KillDuringUpload, Loss, ObjectStoreDown, PowerCut};
         let check = |condition, key: &str, problem: &str| require(condition, &format!("{table}.{key}"), problem);
         let kind = self.kind;
         let supported = cluster == ClusterKind::Private || kind.requirement() == Requirement::AnyCluster;
         check(supported, "kind", "an installed cluster supports only kill, pause and handoff")?;
-        if matches!(kind, Handoff | PowerCut) {
+        if matches!(kind, Handoff | PowerCut | ObjectStoreDown) {
             check(self.targets.is_empty(), "targets", "this kind of fault affects the whole cluster")?;
         } else {
             check(!self.targets.is_empty(), "targets", "name at least one, for example [\"leader\"]")?;
         }
+        check(kind != KillDuringUpload || self.targets == [Target::Leader], "targets", "must be [\"leader\"]")?;
         let consumers = self.targets.iter().filter(|target| **target == Target::Consumer).count();
         let allowed = usize::from(kind == FaultKind::Kill);
         check(consumers <= allowed, "targets", "only a `kill` can have the target `consumer`, and only once")?;
@@ -260,6 +268,8 @@ impl fmt::Display for Fault {
             FaultKind::DiskWipe => f.write_str("disk wiped"),
             FaultKind::FlipBit => f.write_str("one bit flipped"),
             FaultKind::PowerCut => f.write_str("power cut"),
+            FaultKind::ObjectStoreDown => f.write_str("object store down"),
+            FaultKind::KillDuringUpload => f.write_str("SIGKILL during an upload"),
         }?;
         if !self.duration.is_zero() {
             let word = if self.kind.needs_duration() { " for" } else { ", down for" };

@@ -82,6 +82,8 @@ pub struct Load {
     pub consumers: u32,
     /// Whether Kafka clients also produce to the canary topic at `rate`, and consume it in a group. Needs `kcat`.
     pub kafka: bool,
+    /// Whether the canary topic is tiered, with 1 MiB of local retention. Private clusters only.
+    pub tiered: bool,
     /// Load before the first fault.
     #[serde(with = "humantime_serde")]
     pub warmup: Duration,
@@ -93,7 +95,16 @@ pub struct Load {
 impl Default for Load {
     fn default() -> Self {
         let margin = Duration::from_secs(5);
-        Self { rate: 200, size: 200, partitions: None, consumers: 0, kafka: false, warmup: margin, cooldown: margin }
+        Self {
+            rate: 200,
+            size: 200,
+            partitions: None,
+            consumers: 0,
+            kafka: false,
+            tiered: false,
+            warmup: margin,
+            cooldown: margin,
+        }
     }
 }
 
@@ -243,6 +254,8 @@ impl Plan {
         for (number, fault) in self.faults.iter().enumerate() {
             fault.validate(&format!("faults[{number}]"), self.cluster)?;
         }
+        require(!(installed && load.tiered), "load.tiered", "only allowed on a private cluster")?;
+        require(load.tiered || !self.requires(Requirement::ObjectStore), "load.tiered", "must be true for this fault")?;
         let records = (self.nominal_duration() + self.abort.recovery).as_secs_f64() * f64::from(load.rate);
         require(records <= MAX_RECORDS, "load.rate", "the drill could exceed 20 million records; lower the rate")?;
         self.validate_consumers(records)?;

@@ -33,6 +33,9 @@ fn an_invalid_plan_is_refused_with_the_name_of_the_key() {
         (format!("[load]\nconsumers = 3\n[objectives]\nmax_takeover = \"1s\"\n{KILL}"), "objectives.max_takeover"),
         (KILL.replace("leader", "kafka-coordinator"), "load.kafka"),
         (format!("[load]\nkafka = true\nconsumers = 3\n{KILL}"), "load.consumers"),
+        (KILL.replace("kill", "kill-during-upload"), "load.tiered"),
+        (KILL.replace("kill", "kill-during-upload").replace("leader", "node-1"), "faults[0].targets"),
+        (format!("cluster = \"installed\"\n[load]\ntiered = true\n{KILL}"), "load.tiered"),
         ("faults = []".to_owned(), "faults"),
         (String::new(), "faults"),
     ] {
@@ -65,5 +68,6 @@ fn the_weekly_plan_kills_a_consumer_if_its_load_has_any() {
 fn only_a_plan_without_private_faults_can_run_on_an_installed_cluster() {
     let installed = |name: &str| builtin().find(|(plan, _)| plan.name == name).unwrap().0.installed();
     assert_eq!(installed("consumer-and-leader-killed").unwrap().cluster, ClusterKind::Installed);
+    assert!(installed("object-store-down").is_err() && installed("leader-killed-during-upload").is_err());
     assert!(installed("disk-full").unwrap_err().to_string().starts_with("disk-full: `faults[0].kind`"));
 }

@@ -17,7 +17,7 @@ pub(super) struct Evidence {
 
 impl Evidence {
     /// Collects the monitor's events since the fault began. `direct` is what the drill saw while it held the fault:
-    /// packet counters, completed handoffs, a failed checksum, or lost unflushed files.
+    /// packet counters, completed handoffs, a failed checksum, lost unflushed files, or failed or stalled uploads.
     pub(super) fn collect(
         kind: FaultKind,
         victims: &[NodeDescription],
@@ -26,9 +26,13 @@ impl Evidence {
         monitor: &Monitor,
         since: Instant,
     ) -> Self {
-        use FaultKind::{DiskFull, DiskHang, DiskWipe, FlipBit, Handoff, Kill, KillHost, Pause, PowerCut, Restart};
+        use FaultKind::{
+            DiskFull, DiskHang, DiskWipe, FlipBit, Handoff, Kill, KillDuringUpload, KillHost, Pause, PowerCut, Restart,
+        };
         let mut evidence = Self { lines: Vec::new(), complete: true };
-        if kind.requirement() == Requirement::Networks || matches!(kind, Handoff | FlipBit | PowerCut) {
+        if matches!(kind.requirement(), Requirement::Networks | Requirement::ObjectStore)
+            || matches!(kind, Handoff | FlipBit | PowerCut)
+        {
             evidence.expect(direct.map(str::to_owned), "no effect of the fault was observed".to_owned());
         }
         for NodeDescription { name, .. } in victims {
@@ -37,7 +41,7 @@ impl Evidence {
                 let found = changes.iter().find_map(find).map(|found| format!("{name} {found}"));
                 evidence.expect(found, format!("{name} {missing}"));
             };
-            if matches!(kind, Kill | KillHost | Restart | DiskWipe | PowerCut) {
+            if matches!(kind, Kill | KillDuringUpload | KillHost | Restart | DiskWipe | PowerCut) {
                 expect("was not seen to restart", |change| match change {
                     Change::Restarted(old, new) => Some(format!("restarted: process {old} was replaced by {new}")),
                     _ => None,

@@ -10,6 +10,7 @@ use super::topology::is_observer;
 use crate::cluster::fault::Injection;
 use crate::cluster::network::{Cut, Impairment};
 use crate::cluster::process::{signal_all, ProcessId, Signal};
+use crate::cluster::store::PrivateStore;
 use crate::cluster::{supervisor_of, Cluster};
 use crate::drill::config::{Action, Config, Host};
 use crate::drill::plan::{Direction, Fault, FaultKind};
@@ -21,13 +22,36 @@ pub(super) struct Injector<'a> {
     journal: &'a mut Journal,
     /// The private cluster; `None` for an installed one.
     cluster: Option<&'a mut Cluster>,
+    /// The private cluster's object store, if the canary topic is tiered.
+    store: Option<&'a PrivateStore>,
     active: Vec<Injection>,
     powered_off: bool,
 }
 
 impl<'a> Injector<'a> {
-    pub(super) fn new(config: &'a Config, journal: &'a mut Journal, cluster: Option<&'a mut Cluster>) -> Self {
-        Self { config, journal, cluster, active: Vec::new(), powered_off: false }
+    pub(super) fn new(
+        config: &'a Config,
+        journal: &'a mut Journal,
+        cluster: Option<&'a mut Cluster>,
+        store: Option<&'a PrivateStore>,
+    ) -> Self {
+        Self { config, journal, cluster, store, active: Vec::new(), powered_off: false }
+    }
+
+    pub(super) fn store(&self) -> Result<&'a PrivateStore, Error> {
+        self.store.ok_or_else(|| Error::new("the cluster has no private object store"))
+    }
+
+    /// As [`PrivateStore::stall_upload`]. [`Self::undo`] releases the upload.
+    pub(super) fn stall_upload(
+        &mut self,
+        partition: u32,
+        leader: &NodeDescription,
+        timeout: Duration,
+    ) -> Result<Option<String>, Error> {
+        let process = ProcessId(leader.pid);
+        self.journal.record([Undo::resume(process)])?;
+        self.store()?.stall_upload(partition, process, timeout)
     }
 
     /// Starts a fault. Call [`Self::undo`] afterwards, even if this fails.
@@ -69,7 +93,7 @@ impl<'a> Injector<'a> {
         // `quorate dev` restarts what dies. Pausing it keeps the victims down until the fault is undone.
         let hold = Injection::Pause(self.cluster.as_ref().and_then(|cluster| cluster.dev_pid()).into_iter().collect());
         let injections: Vec<Injection> = match fault.kind {
-            FaultKind::Kill => vec![hold, Injection::Kill(nodes)],
+            FaultKind::Kill | FaultKind::KillDuringUpload => vec![hold, Injection::Kill(nodes)],
             FaultKind::KillHost | FaultKind::DiskWipe => vec![hold, Injection::Kill(hosts.clone())],
             FaultKind::Pause => vec![Injection::Pause(hosts.clone())],
             FaultKind::Restart => {
@@ -86,6 +110,7 @@ impl<'a> Injector<'a> {
             FaultKind::DiskFull => on_each(&Injection::FillDisk),
             FaultKind::DiskHang => on_each(&Injection::HangDisk),
             FaultKind::FlipBit => on_each(&Injection::FlipBit),
+            FaultKind::ObjectStoreDown => return self.store()?.set_down(true),
             FaultKind::Handoff | FaultKind::PowerCut => Vec::new(),
         };
         injections.into_iter().try_for_each(|injection| self.apply(injection))?;
@@ -118,6 +143,7 @@ impl<'a> Injector<'a> {
     pub(super) async fn undo(&mut self) -> Result<(), Error> {
         let mut results: Vec<_> =
             self.active.drain(..).rev().map(|active| active.undo(self.cluster.as_deref())).collect();
+        results.extend(self.store.map(|store| store.set_down(false)));
         results.push(self.journal.undo(self.config).await.map(drop));
         if let (true, Some(cluster)) = (std::mem::take(&mut self.powered_off), self.cluster.as_deref_mut()) {
             results.push(cluster.restart());

@@ -16,6 +16,7 @@ mod journal;
 mod measurements;
 mod monitor;
 mod scenario;
+mod tiering;
 mod topology;
 
 use std::path::Path;
@@ -41,6 +42,7 @@ use super::plan::{ClusterKind, Plan, Requirement, WEEKLY};
 use super::report::{Check, Report, Skip, SkipCause};
 use crate::audit::end_offsets;
 use crate::cluster::layout::{FileLayout, NODES};
+use crate::cluster::store::{PrivateStore, StoreLocation};
 use crate::cluster::volume::Volume;
 use crate::cluster::{network, Cluster, ClusterAccess, LaunchOptions};
 use crate::kafka::{self, KafkaLoad};
@@ -65,6 +67,8 @@ pub struct Runner<'a> {
     pub binary: &'a Path,
     /// Whether a private cluster uses TLS and ACLs.
     pub secure: bool,
+    /// Where a plan with a tiered canary topic creates its object store.
+    pub object_store: &'a StoreLocation,
     /// Set from outside to end the drill early. The drill undoes its fault first.
     pub interrupt: &'a AtomicBool,
     /// Receives a line for each step.
@@ -234,11 +238,15 @@ impl Runner<'_> {
         guards::check_blackout(&self.config.schedule, &report.plan)?;
         if report.plan.cluster == ClusterKind::Private {
             self.check_private(&report.plan, report.seed)?;
-            let mut cluster = self.start_private(&report.plan).map_err(unsupported)?;
+            let store = match report.plan.load.tiered {
+                true => Some(PrivateStore::create(self.object_store).await.map_err(unsupported)?),
+                false => None,
+            };
+            let mut cluster = self.start_private(&report.plan, store.as_ref()).map_err(unsupported)?;
             let access = cluster.access().map_err(unhealthy)?;
             let client = access.connect().await.map_err(unhealthy)?;
             self.wait_for_health(&client).await.map_err(unhealthy)?;
-            let injector = Injector::new(self.config, &mut journal, Some(&mut cluster));
+            let injector = Injector::new(self.config, &mut journal, Some(&mut cluster), store.as_ref());
             return self.drill(&client, &access, injector, None, report).await.map_err(unhealthy);
         }
         self.check_installed(&mut report.plan, report.seed).await?;
@@ -247,16 +255,17 @@ impl Runner<'_> {
             Attempt::Acquired(lock) => lock,
             Attempt::HeldBy(holder) => return Err(busy(&holder)),
         };
-        let injector = Injector::new(self.config, &mut journal, None);
+        let injector = Injector::new(self.config, &mut journal, None, None);
         let result = self.drill(&client, self.installed, injector, Some(&lock), report).await;
         lock.release().await;
         result.map_err(unhealthy)
     }
 
-    fn start_private(&self, plan: &Plan) -> Result<Cluster, Error> {
+    fn start_private(&self, plan: &Plan, store: Option<&PrivateStore>) -> Result<Cluster, Error> {
         const RESTART_OBSERVERS: &str = "1s";
         (self.progress)("starting a private cluster");
-        let launch = LaunchOptions { secure: self.secure, shards: None, ..self.binary.into() };
+        let environment = store.map(tiering::environment).unwrap_or_default();
+        let launch = LaunchOptions { secure: self.secure, shards: None, environment, ..self.binary.into() };
         let mut cluster = if plan.requires(Requirement::Networks) {
             Cluster::start_on_networks(launch, RESTART_OBSERVERS)?
         } else {
@@ -285,6 +294,9 @@ impl Runner<'_> {
         let data_nodes = Topology::fetch(client).await?.data_nodes().count();
         let partitions = report.plan.load.partitions.unwrap_or(u32::try_from(data_nodes).unwrap_or(u32::MAX));
         let topic = canary::prepare(self, client, partitions).await?;
+        if report.plan.load.tiered {
+            tiering::enable(client, &topic).await?;
+        }
         let consumers = match report.plan.load.consumers {
             0 => None,
             count => Some(Consumers::start(self, client, access, &topic, count).await?),
@@ -371,6 +383,10 @@ impl Runner<'_> {
             report.findings.extend(outcome.findings.iter().map(|finding| format!("Kafka: {finding}")));
         }
 
+        let tiered = match injector.store() {
+            Ok(store) if report.aborted.is_none() => Some((store, tiering::wait_for_uploads(client, topic).await)),
+            _ => None,
+        };
         (self.progress)("reading the canary back and comparing replicas");
         let mut ledger = stats.ledger;
         let read = async {
@@ -381,6 +397,10 @@ impl Runner<'_> {
         let (audit, findings) = ledger.close(read.unwrap_or(false));
         report.audit = audit;
         report.findings.extend(findings);
+        if let Some((store, uploaded)) = tiered.filter(|_| self.check_interrupt().is_ok()) {
+            (self.progress)("verifying the object store");
+            report.checks.extend(tiering::check(client, topic, store, uploaded, &outcome.interrupted_uploads).await);
+        }
         if report.aborted.is_none() {
             report.checks.push(diagnostics::compare_why(&log, &why_samples, plan.allow_majority));
             report.checks.push(diagnostics::compare_slo(client, topic, known_failover, &log).await);

@@ -20,12 +20,13 @@ use super::injector::Injector;
 use super::measurements::Episode;
 use super::monitor::Monitor;
 use super::topology::{summarise, Topology};
-use super::{guards, Runner};
+use super::{guards, tiering, Runner};
 use crate::audit::end_offsets;
 use crate::drill::plan::{Fault, FaultKind, Plan};
 use crate::drill::report::{format_ms, FaultRecord};
 use crate::kafka::KafkaLoad;
 use crate::measure::ms;
+use crate::measure::tiering::StoreTraffic;
 use crate::verify::{verify, ScanProgress};
 use crate::workload::LoadTracker;
 use crate::Error;
@@ -38,6 +39,9 @@ const RECOVERY_POLL: Duration = Duration::from_millis(200);
 const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for the Kafka clients to make progress on a healthy cluster.
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(60);
+/// A leader's uploads are watched this often and this long each time. Abort conditions are checked in between.
+const UPLOAD_ATTEMPTS: u32 = 30;
+const UPLOAD_ATTEMPT: Duration = Duration::from_secs(1);
 
 /// The context in which a scenario runs.
 pub(super) struct Scenario<'a> {
@@ -58,6 +62,8 @@ pub(super) struct Scenario<'a> {
 #[derive(Default)]
 pub(super) struct Outcome {
     pub(super) episodes: Vec<Episode>,
+    /// The partition and the file name of each upload that a kill has interrupted.
+    pub(super) interrupted_uploads: Vec<(u32, String)>,
     /// Set if a fault may still be active.
     pub(super) undo_error: Option<Error>,
 }
@@ -108,7 +114,7 @@ impl Scenario<'_> {
     ) -> Result<(), Error> {
         let mut names: Vec<String> = victims.iter().map(|node| node.name.clone()).collect();
         let led = before.partitions_of(self.topic).filter(|partition| names.contains(&partition.leader));
-        let victim_terms = led.map(|partition| (partition.partition, partition.term)).collect();
+        let victim_terms: BTreeMap<u32, u64> = led.map(|partition| (partition.partition, partition.term)).collect();
         // A separate random stream, so that the nodes of later faults are those of the dry run.
         let mut random = StdRng::seed_from_u64(self.seed.wrapping_add(1 + outcome.episodes.len() as u64));
         let mut consumer = match self.consumers.filter(|_| fault.kills_consumer()) {
@@ -117,8 +123,15 @@ impl Scenario<'_> {
         };
         names.extend(consumer.iter().map(|victim| victim.member.to_string()));
         (self.runner.progress)(&guards::describe(fault, &names));
+        let upload = match victim_terms.keys().next().filter(|_| fault.kind == FaultKind::KillDuringUpload) {
+            Some(partition) => self.stall_upload(*partition, &victims[0], injector, outcome),
+            None => Ok(None),
+        };
         let (since, injected) = (Instant::now(), self.load.now());
-        let held = self.hold(fault, victims, consumer.as_mut(), injector).await;
+        let held = match upload {
+            Ok(upload) => self.hold(fault, victims, consumer.as_mut(), injector).await.map(|direct| direct.or(upload)),
+            Err(error) => Err(error),
+        };
         let ended = self.load.now();
         outcome.undo_error = injector.undo().await.err();
         let (direct, mut result) = match held {
@@ -140,7 +153,10 @@ impl Scenario<'_> {
         if let Some(at) = recovered {
             (self.runner.progress)(&format!("full redundancy after {}", format_ms(ms(at - ended))));
         }
-        let Evidence { lines, complete } = evidence();
+        let Evidence { mut lines, complete } = evidence();
+        if self.plan.load.tiered && recovered.is_some() {
+            lines.push("uploads resumed and caught up".to_owned());
+        }
         let record = FaultRecord {
             what: fault.to_string(),
             victims: names,
@@ -165,6 +181,12 @@ impl Scenario<'_> {
         if fault.kind == FaultKind::Handoff {
             return self.hand_off_repeatedly(fault).await;
         }
+        if fault.kind == FaultKind::ObjectStoreDown {
+            let before = StoreTraffic::fetch(self.client).await?;
+            injector.inject(fault, victims, self.seed).await?;
+            self.wait(fault.duration, victims).await?;
+            return tiering::outage_evidence(self.client, self.topic, before).await;
+        }
         let (mut direct, mut packets) = (None, 0);
         for round in 0..fault.repeat.unwrap_or(1) {
             if round > 0 {
@@ -183,6 +205,25 @@ impl Scenario<'_> {
         }
         let verb = if matches!(fault.kind, FaultKind::Cut | FaultKind::Loss) { "dropped" } else { "delayed" };
         Ok(direct.or((packets > 0).then(|| format!("{packets} packets were {verb}"))))
+    }
+
+    /// Waits for an upload by `leader`, and stalls it until the fault is undone. Returns the evidence.
+    fn stall_upload(
+        &self,
+        partition: u32,
+        leader: &NodeDescription,
+        injector: &mut Injector<'_>,
+        outcome: &mut Outcome,
+    ) -> Result<Option<String>, Error> {
+        for _ in 0..UPLOAD_ATTEMPTS {
+            if let Some(file) = injector.stall_upload(partition, leader, UPLOAD_ATTEMPT)? {
+                let evidence = format!("{} was writing segment {file} of partition {partition}", leader.name);
+                outcome.interrupted_uploads.push((partition, file));
+                return Ok(Some(evidence));
+            }
+            self.check_abort(&[])?;
+        }
+        Ok(None)
     }
 
     async fn hand_off_repeatedly(&self, fault: &Fault) -> Result<Option<String>, Error> {
@@ -222,15 +263,15 @@ impl Scenario<'_> {
     }
 
     /// Waits for evidence of the fault and then for full redundancy: the cluster is healthy, the drill's group is
-    /// stable, and every replica holds what its leader held at that moment. Returns the time in the run, or `None` if
-    /// no evidence appeared.
+    /// stable, and every replica holds what its leader held at that moment. So does the store of a tiered canary.
+    /// Returns the time in the run, or `None` if no evidence appeared.
     async fn recover(
         &self,
         victims: &[NodeDescription],
         evidence: &dyn Fn() -> Evidence,
     ) -> Result<Option<Duration>, Error> {
         let (started, mut unhealthy_at) = (Instant::now(), Instant::now());
-        let mut goals: BTreeMap<u64, u64> = BTreeMap::new();
+        let mut goals: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         loop {
             // Evidence first: a snapshot taken before the observers noticed the fault would look healthy.
             let affected = evidence().complete;
@@ -243,7 +284,12 @@ impl Scenario<'_> {
                 Ok(topology) if problems.is_empty() && affected => {
                     for partition in &topology.partitions {
                         let indexes = || partition.replicas.iter().map(|replica| replica.last_index);
-                        let goal = *goals.entry(partition.group_id).or_insert(indexes().max().unwrap_or(0));
+                        let current = (indexes().max().unwrap_or(0), partition.high_watermark);
+                        let (goal, end) = *goals.entry(partition.group_id).or_insert(current);
+                        let is_tiered = self.plan.load.tiered && partition.topic == self.topic;
+                        if is_tiered && partition.tiering.as_ref().is_none_or(|status| status.remote_end < end) {
+                            problems.push(format!("{}/{}: uploads are behind", partition.topic, partition.partition));
+                        }
                         if indexes().any(|index| index < goal) {
                             problems.push(format!("{}/{}: a replica is behind", partition.topic, partition.partition));
                         }

@@ -212,8 +212,10 @@ Examples:
     #[command(after_help = "\
 The page cache is not dropped. To read from the disk, choose a backlog that exceeds the machine's RAM.
 
-Example:
-  quorate bench catch-up --backlog 2GiB --readers 2")]
+Examples:
+  quorate bench catch-up --backlog 2GiB --readers 2
+  quorate bench catch-up --tiered --store-latency 50ms \\
+      --object-store 's3://bench?endpoint=http://127.0.0.1:8333'")]
     CatchUp {
         /// Payload bytes in the backlog
         #[arg(long, default_value = "1GiB", value_parser = parse_size)]
@@ -233,6 +235,8 @@ Example:
         /// How long to publish before the measurement starts
         #[arg(long, default_value = "2s", value_parser = parse_duration)]
         warm_up: Duration,
+        #[command(flatten)]
+        store: StoreArgs,
     },
     /// Measure a consumer group's throughput, and end-to-end latency
     #[command(after_help = "\
@@ -281,6 +285,20 @@ pub struct LoadArgs {
     pub partitions: u32,
     #[command(flatten)]
     pub run: RunArgs,
+}
+
+/// The object store of `catch-up`.
+#[derive(Debug, Args)]
+pub struct StoreArgs {
+    /// Read the backlog from an object store, and compare with plain GETs; implies --private
+    #[arg(long)]
+    pub tiered: bool,
+    /// The store, as s3://BUCKET/PREFIX or file:///FOLDER [default: a temporary folder]
+    #[arg(long, value_name = "URL", requires = "tiered")]
+    pub object_store: Option<String>,
+    /// Time added to each request; needs an s3:// URL with ?endpoint=http://HOST:PORT
+    #[arg(long, value_name = "DELAY", requires = "tiered", value_parser = parse_duration)]
+    pub store_latency: Option<Duration>,
 }
 
 /// The options of most loads.

@@ -10,12 +10,13 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use quorate_chaos::bench::{
     suite, Benchmark, CatchUpSettings, ConsumeSettings, FailoverSettings, FixedRate, ProgressFn, PublishSettings,
-    RunResult, SoakSettings, Target,
+    RunResult, SoakSettings, Target, TieredSettings,
 };
+use quorate_chaos::cluster::store::StoreLocation;
 use quorate_chaos::cluster::{LaunchOptions, DEV_WAL_SIZE};
 use quorate_host::space::raise_open_file_limit;
 
-use self::args::{BenchArgs, BenchCommand, RunArgs, SingleBenchmark};
+use self::args::{BenchArgs, BenchCommand, RunArgs, SingleBenchmark, StoreArgs};
 use crate::support::connect::{access, builder};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
@@ -26,6 +27,8 @@ pub async fn run(args: BenchArgs, global: &GlobalArgs, output: &Output) -> Resul
     // The processes of a private cluster inherit the limit.
     raise_open_file_limit();
     let BenchArgs { private, wal_size, secure, command } = args;
+    let private =
+        private || matches!(&command, BenchCommand::Single(SingleBenchmark::CatchUp { store, .. }) if store.tiered);
     // clap's `requires` would need both flags on the same side of the subcommand.
     if wal_size.is_some() && !private {
         return Err(CliError::usage("--wal-size applies only to a private cluster: add --private"));
@@ -52,7 +55,7 @@ pub async fn run(args: BenchArgs, global: &GlobalArgs, output: &Output) -> Resul
     let interrupt = Interrupt::install("interrupted again: topics named bench-* may remain")?;
     let runner = Runner { target: &target, progress: &progress, note: &note, bar: &bar, output, interrupt: &interrupt };
     let result = match command {
-        BenchCommand::Single(command) => runner.run_one(&benchmark(command)).await,
+        BenchCommand::Single(command) => runner.run_one(&benchmark(command)?).await,
         BenchCommand::All { out, quick } => runner.run_all(&out, quick).await,
     };
     bar.finish_and_clear();
@@ -136,10 +139,16 @@ async fn target(
         }
     }
     let binary = std::env::current_exe().map_err(|e| CliError::error(format!("cannot locate this binary: {e}")))?;
-    Ok(Target::Private(LaunchOptions { binary, wal_size: wal_size.to_owned(), secure, shards: None }))
+    Ok(Target::Private(LaunchOptions {
+        binary,
+        wal_size: wal_size.to_owned(),
+        secure,
+        shards: None,
+        environment: Vec::new(),
+    }))
 }
 
-fn benchmark(command: SingleBenchmark) -> Benchmark {
+fn benchmark(command: SingleBenchmark) -> Result<Benchmark, CliError> {
     let fixed_rate = |rate, producers, size, duration, partitions, run: RunArgs| FixedRate {
         rate,
         producers,
@@ -149,7 +158,7 @@ fn benchmark(command: SingleBenchmark) -> Benchmark {
         partitions,
         idempotency_keys: !run.no_idempotency_keys,
     };
-    match command {
+    Ok(match command {
         SingleBenchmark::Publish { producers, in_flight, load } => Benchmark::Publish(PublishSettings {
             producers,
             in_flight: in_flight as usize,
@@ -178,12 +187,21 @@ fn benchmark(command: SingleBenchmark) -> Benchmark {
         SingleBenchmark::Failover { fault, repeat, partitions, rate, size } => {
             Benchmark::Failover(FailoverSettings { fault: fault.into(), repeat, partitions, rate, size })
         }
-        SingleBenchmark::CatchUp { backlog, rate, readers, size, seconds: baseline, warm_up } => {
-            Benchmark::CatchUp(CatchUpSettings { backlog: backlog as u64, rate, readers, size, warm_up, baseline })
+        SingleBenchmark::CatchUp { backlog, rate, readers, size, seconds: baseline, warm_up, store } => {
+            let (backlog, tiered) = (backlog as u64, tiered_settings(&store)?);
+            Benchmark::CatchUp(CatchUpSettings { backlog, rate, readers, size, warm_up, baseline, tiered })
         }
         SingleBenchmark::Consume { in_flight, rate, groups, size, seconds: duration, partitions, warm_up } => {
             let in_flight = in_flight as usize;
             Benchmark::Consume(ConsumeSettings { in_flight, rate, groups, size, warm_up, duration, partitions })
         }
+    })
+}
+
+fn tiered_settings(args: &StoreArgs) -> Result<Option<TieredSettings>, CliError> {
+    let location = StoreLocation::parse(args.object_store.as_deref()).map_err(|e| CliError::usage(e.to_string()))?;
+    if args.store_latency.is_some() && !location.has_proxy() {
+        return Err(CliError::usage("--store-latency needs --object-store 's3://BUCKET?endpoint=http://HOST'"));
     }
+    Ok(args.tiered.then_some(TieredSettings { location, latency: args.store_latency }))
 }

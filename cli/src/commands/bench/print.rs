@@ -1,7 +1,7 @@
 //! The text form of a benchmark's result.
 
 use quorate_chaos::bench::{
-    ConsumeFigures, EndToEnd, FailoverFigures, GroupFigures, LadderFigures, Report, SoakFigures, Suite,
+    ConsumeFigures, EndToEnd, FailoverFigures, GroupFigures, LadderFigures, Report, SoakFigures, Suite, TieredFigures,
 };
 use quorate_chaos::measure::LatencyMs;
 
@@ -14,6 +14,7 @@ pub fn report(report: &Report, output: &Output) {
     }
     output.line(&report.summary());
     report.ladder.iter().for_each(|figures| ladder(figures, output));
+    report.tiered.iter().for_each(|figures| tiered(figures, output));
     report.consume.iter().for_each(|figures| consume(figures, output));
     report.group.iter().for_each(|figures| group(report, figures, output));
     report.soak.iter().for_each(|figures| soak(figures, output));
@@ -67,6 +68,23 @@ fn failover(figures: &FailoverFigures, output: &Output) {
     for (phase, median) in &figures.phases_ms {
         output.line(&format!("    {:<24}{median:>10.2} ms (median)", phase.replace('_', " ")));
     }
+}
+
+fn tiered(figures: &TieredFigures, output: &Output) {
+    output.line(&format!(
+        "object store: {} MiB in {}; {} MiB read, {} requests per GiB",
+        figures.object_bytes >> 20,
+        plural(figures.objects, "object"),
+        figures.store_read_bytes >> 20,
+        figures.requests_per_gib
+    ));
+    output.line(&format!(
+        "plain GETs ({} MiB, {} in parallel): {} MB/s; catch-up reached {:.0} % of that",
+        figures.plain_get_bytes >> 20,
+        figures.plain_get_parallelism,
+        figures.plain_get_mb_s,
+        figures.ratio * 100.0
+    ));
 }
 
 fn consume(figures: &ConsumeFigures, output: &Output) {

@@ -49,6 +49,9 @@ pub enum ChaosCommand {
         /// Inject the faults into the running cluster, not into a private one
         #[arg(long)]
         installed: bool,
+        /// Store for plans with a tiered topic, such as s3://BUCKET?endpoint=http://HOST [default: a temporary folder]
+        #[arg(long, value_name = "URL", conflicts_with = "installed")]
+        object_store: Option<String>,
         #[command(flatten)]
         options: RunOptions,
     },

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use quorate_chaos::cluster::store::StoreLocation;
 use quorate_chaos::drill::config::Config;
 use quorate_chaos::drill::library::Library;
 use quorate_chaos::drill::notify::{post_webhook, write_metrics};
@@ -32,6 +33,7 @@ pub struct Session<'a> {
     binary: PathBuf,
     /// Whether private clusters use TLS and ACLs.
     secure: bool,
+    object_store: StoreLocation,
     interrupt: Arc<AtomicBool>,
     /// Runs the task that listens for signals.
     _signals: tokio::runtime::Runtime,
@@ -61,7 +63,17 @@ impl<'a> Session<'a> {
             installed.profile.observers.clone_from(&config.observers);
         }
         let binary = std::env::current_exe().map_err(failed)?;
-        Ok(Self { config, library, output, installed, binary, secure, interrupt, _signals: signals })
+        let object_store = StoreLocation::default();
+        Ok(Self { config, library, output, installed, binary, secure, object_store, interrupt, _signals: signals })
+    }
+
+    pub fn with_object_store(self, url: Option<&str>) -> Result<Self, CliError> {
+        let object_store = StoreLocation::parse(url).map_err(invalid)?;
+        if object_store.is_s3() && !object_store.has_proxy() {
+            let error = CliError::usage("--object-store needs ?endpoint=http://HOST:PORT");
+            return Err(error.with_hint("a drill injects its faults with a proxy, which does not support TLS"));
+        }
+        Ok(Self { object_store, ..self })
     }
 
     pub fn weekly(&self, now: bool, private: bool, options: &RunOptions) -> Result<ExitCode, CliError> {
@@ -137,6 +149,7 @@ impl<'a> Session<'a> {
             library: self.library.dir(),
             binary: &self.binary,
             secure: self.secure,
+            object_store: &self.object_store,
             interrupt: &self.interrupt,
             progress: &|line| output.note(&wrap_line(&format!("  {line}"))),
         })

@@ -32,8 +32,8 @@ pub fn run(args: ChaosArgs, global: &GlobalArgs, output: &Output) -> Result<Exit
     let session = |options: &RunOptions| Session::new(&config, &library, options.secure, global, output);
     match args.command {
         ChaosCommand::Weekly { now, private, options } => session(&options)?.weekly(now, private, &options),
-        ChaosCommand::Run { plans, short, installed, options } => {
-            session(&options)?.run(&plans, short, installed, &options)
+        ChaosCommand::Run { plans, short, installed, object_store, options } => {
+            session(&options)?.with_object_store(object_store.as_deref())?.run(&plans, short, installed, &options)
         }
         ChaosCommand::Plans { name } => drills::list_plans(name.as_deref(), output),
         ChaosCommand::List => reports::list(&library, output),

@@ -27,6 +27,7 @@ const PROBLEMS_SHOWN: usize = 10;
 /// Each partition has this many replicas, on different data nodes.
 const DATA_NODES_MIN: usize = 3;
 const OBSERVERS_LOST: &str = "docs/runbooks/observers-lost.md";
+const OBJECT_STORE_UNAVAILABLE: &str = "docs/runbooks/object-store-unavailable.md";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -85,6 +86,11 @@ impl Health {
         }
         problems.extend(why.remarks.iter().map(|remark| remark.text.clone()));
         runbooks.extend(why.remarks.iter().map(|remark| remark.runbook.clone()));
+        let failing = partitions.iter().filter_map(|partition| Some(&partition.tiering.as_ref()?.error));
+        for error in failing.filter(|error| !error.is_empty()).collect::<BTreeSet<_>>() {
+            problems.push(format!("tiered storage: {error}"));
+            runbooks.insert(OBJECT_STORE_UNAVAILABLE.to_owned());
+        }
         runbooks.remove("");
         let count = |role: &str| {
             let of_role = nodes.iter().filter(|node| node.role == role);

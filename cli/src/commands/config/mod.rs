@@ -19,7 +19,7 @@ pub enum ConfigCommand {
     Cluster(cluster::ClusterConfigCommand),
     /// Print every value of a configuration file, with defaults and environment variables applied
     Show(ConfigArgs),
-    /// Validate a configuration file
+    /// Validate a configuration file, and test its object store
     Lint(ConfigArgs),
 }
 
@@ -51,12 +51,27 @@ pub fn run(command: &ConfigCommand, global: &GlobalArgs, output: &Output) -> Res
         Err(text) => Err(CliError::usage(text)),
         Ok(LoadedTls { warnings, .. }) => {
             warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
+            if matches!(command, ConfigCommand::Lint(_)) && args.kind == ProcessKind::Server {
+                super::block_on(check_object_store(args))?;
+            }
             if matches!(command, ConfigCommand::Lint(_)) && !output.quiet && !output.json {
                 output.line("the configuration is valid");
             }
             Ok(Exit::Ok.into())
         }
     }
+}
+
+/// Writes, reads, lists and deletes one object, with the credentials of this process.
+async fn check_object_store(args: &ConfigArgs) -> Result<ExitCode, CliError> {
+    let loaded = crate::commands::server::effective(args.process.config.as_deref(), &flags(&args.process.set)?);
+    if let Some(opened) = loaded.map_err(config_error)?.value.object_store() {
+        async { opened?.check().await }.await.map_err(|error| {
+            CliError::usage(format!("object_store_url: {error}"))
+                .with_hint("The node would start and serve, but upload nothing.")
+        })?;
+    }
+    Ok(Exit::Ok.into())
 }
 
 /// Returns the effective settings, and the result of validating them and the TLS files.

@@ -211,13 +211,17 @@ impl<'a> Change<'a> {
     /// The flags that request this change.
     fn flags(&self) -> String {
         let limit = |flag: &str, value: Option<String>| format!(" --{flag} {}", value.as_deref().unwrap_or("forever"));
-        let age =
-            self.requested.age.map(|age| limit("retention-age", age.map(|age| format!("{}s", age.as_secs_f64()))));
-        let bytes = self.requested.bytes.map(|bytes| limit("retention-bytes", bytes.map(|bytes| format!("{bytes}B"))));
+        let [age, local_age] =
+            [("retention-age", self.requested.age), ("local-retention-age", self.requested.local_age)]
+                .map(|(flag, age)| Some(limit(flag, age?.map(|age| format!("{}s", age.as_secs_f64())))));
+        let [bytes, local_bytes] =
+            [("retention-bytes", self.requested.bytes), ("local-retention-bytes", self.requested.local_bytes)]
+                .map(|(flag, bytes)| Some(limit(flag, bytes?.map(|bytes| format!("{bytes}B")))));
+        let tiered = self.requested.tiered.map(|tiered| format!(" --tiered={tiered}"));
         let keys = self.requested.keys.map(|keys| format!(" --keys {keys}"));
         let hold = self.requested.until_consumed.map(|hold| format!(" --retain-until-consumed={hold}"));
         let history = self.requested.trace_bytes.map(|bytes| format!(" --trace-history {bytes}B"));
-        [age, bytes, keys, hold, history].into_iter().flatten().collect()
+        [age, bytes, keys, hold, history, tiered, local_age, local_bytes].into_iter().flatten().collect()
     }
 }
 

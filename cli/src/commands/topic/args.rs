@@ -16,6 +16,9 @@ Records are kept forever unless a limit is given. Only whole segments are delete
 quarter more than the limit is kept. With --retain-until-consumed, a consumer group that stops
 makes the topic grow beyond its limits, until the group resumes or is deleted.
 
+A tiered topic uploads its records to the data nodes' `object_store_url`. The local limits then
+say how much of them the replicas keep, and the other limits cover the whole history.
+
 Idempotency keys are kept for 24 h, but no fewer than --keys and no more than ten times as many.
 The topic is refused if its keys would not fit on its nodes.
 
@@ -23,6 +26,7 @@ Examples:
   quorate topic create payments --partitions 3
   quorate topic create ticks --retention-age 7d --retention-bytes 10GiB
   quorate topic create orders --retention-age 1h --retain-until-consumed
+  quorate topic create ledger --tiered --local-retention-age 1d
   quorate topic create instruments --partitions 1000 --keys 100000")]
     Create {
         /// Name: [namespace/]name
@@ -45,7 +49,7 @@ Examples:
         #[arg(long)]
         deleted: bool,
     },
-    /// Change a topic's retention, key window or trace history; takes effect within seconds
+    /// Change a topic's retention, tiering, key window or trace history; takes effect within seconds
     #[command(after_help = "\
 Records beyond the new limits are deleted permanently. Settings that are not given stay unchanged.
 A change that would delete records, idempotency keys or trace history within 10 min is only
@@ -56,6 +60,7 @@ much newer data has been published.
 Examples:
   quorate topic alter ticks --retention-age 30d
   quorate topic alter ticks --retention-bytes forever
+  quorate topic alter ledger --tiered --local-retention-bytes 10GiB
   quorate topic alter orders --retain-until-consumed=false --trace-history 8MiB")]
     Alter {
         /// Name: [namespace/]name
@@ -89,6 +94,8 @@ Examples:
         #[arg(long)]
         id: Option<String>,
     },
+    /// Recover a tiered topic from the bucket of a lost cluster
+    Recover(RecoverArgs),
     /// Show a topic's partitions
     Describe {
         /// Name: [namespace/]name
@@ -113,4 +120,42 @@ pub struct RetentionArgs {
     /// Size of each partition's delivery history for `quorate trace`; 0 for none, at most 8MiB [new topics: 1MiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub trace_history: Option<usize>,
+    /// Upload records to the object store
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub tiered: Option<bool>,
+    /// Delete the replicas' copies of uploaded records older than this, or `forever`
+    #[arg(long, value_name = "AGE", value_parser = parse_age_limit)]
+    pub local_retention_age: Option<Limit<Duration>>,
+    /// Delete the replicas' copies of a partition's oldest uploaded records above this size, or `forever`
+    #[arg(long, value_name = "SIZE", value_parser = parse_size_limit)]
+    pub local_retention_bytes: Option<Limit<u64>>,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The topic gets its offsets, settings and consumer groups' offsets as of the last upload.
+Idempotency keys are not recovered. Without a topic, this lists the topics in the bucket.
+
+This command verifies every object and copies it into this cluster's own folder of its object
+store, so it needs credentials for both stores. It never changes the source.
+
+Examples:
+  quorate topic recover --from s3://archive/quorate
+  quorate topic recover ledger --from s3://archive/quorate --dry-run
+  quorate topic recover ledger --from s3://archive/quorate")]
+pub struct RecoverArgs {
+    /// Name in the old cluster: [namespace/]name
+    pub topic: Option<String>,
+    /// The old cluster's `object_store_url`
+    #[arg(long, value_name = "URL")]
+    pub from: String,
+    /// Topic ID from the list, if several topics had this name
+    #[arg(long, requires = "topic")]
+    pub id: Option<String>,
+    /// Name in this cluster [default: the same]
+    #[arg(long = "as", value_name = "NAME", requires = "topic")]
+    pub new_name: Option<String>,
+    /// Only show where each partition would end; needs no cluster
+    #[arg(long, requires = "topic")]
+    pub dry_run: bool,
 }

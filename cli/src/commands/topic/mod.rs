@@ -1,7 +1,9 @@
-//! `quorate topic`: creates, lists, describes, alters, deletes and restores topics.
+//! `quorate topic`: creates, lists, describes, alters, deletes, restores and recovers topics.
 
 mod alter;
 pub mod args;
+mod recover;
+pub mod tiering;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -22,8 +24,16 @@ use alter::Change;
 use args::{RetentionArgs, TopicCommand};
 
 pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    if let TopicCommand::Recover(args) = &command {
+        return recover::run(args, global, output).await.map(|()| Exit::Ok.into());
+    }
     let client = client(global).await?;
     let admin = client.admin();
+    if let TopicCommand::Create { retention, .. } | TopicCommand::Alter { retention, .. } = &command {
+        if retention.tiered == Some(true) {
+            with_timeout(global, "config get", tiering::object_store_url(&admin)).await?;
+        }
+    }
     match command {
         TopicCommand::Create { topic, partitions, partitioner, if_not_exists, retention } => {
             let keep = retention_change(retention).apply_to(Retention::default());
@@ -72,6 +82,7 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
             );
             print_settings(output, &topic_after);
         }
+        TopicCommand::Recover(_) => unreachable!("it may run without a cluster, and has returned above"),
         TopicCommand::List { deleted } => list(&admin, deleted, global, output).await?,
         TopicCommand::Describe { topic } => {
             let call = async { Ok(admin.describe_topic(&topic).await?) };
@@ -113,6 +124,9 @@ fn retention_change(args: RetentionArgs) -> RetentionChange {
         keys: args.keys,
         until_consumed: args.retain_until_consumed,
         trace_bytes: args.trace_history.map(|bytes| bytes as u64),
+        tiered: args.tiered,
+        local_age: args.local_retention_age.map(|bound| bound.0),
+        local_bytes: args.local_retention_bytes.map(|bound| bound.0),
     }
 }
 
@@ -151,6 +165,9 @@ fn print_settings(output: &Output, topic: &TopicDescription) {
     output.line("  limited by the node's `node_keys_max`");
     let retention = retention_of(topic);
     output.line(&format!("trace history: {}", retention.describe_trace_history()));
+    if tiering::uses_object_store(topic) {
+        output.line(&format!("tiered storage: {}", retention.describe_tiering()));
+    }
     if retention.until_consumed && retention.is_unlimited() {
         output.line("--retain-until-consumed is set, but has no effect without an age or size limit");
     }
@@ -234,6 +251,9 @@ fn summary(topic: &TopicDescription) -> Value {
         "retention_bytes": retention.bytes,
         "retain_until_consumed": retention.until_consumed,
         "trace_history_bytes": retention.trace_history_bytes(),
+        "tiered": retention.tiered,
+        "local_retention_age_ms": retention.local_age.map(|age| age.as_millis() as u64),
+        "local_retention_bytes": retention.local_bytes,
         "keys_min": retention.key_window_limits().min,
     });
     if topic.deleted_at_us != 0 {
@@ -278,4 +298,5 @@ fn show(output: &Output, topic: &TopicDescription) {
         ]
     });
     output.table(&["partition", "leader", "epoch", "end", "replicas"], rows.collect(), &[0, 2, 3]);
+    tiering::show(output, topic);
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::{deploy, has_programs, output, read, text};
+use super::{deploy, has_programs, output, read, text, workspace};
 use crate::common::{binary, quorate_offline};
 
 const CHART: &str = "helm/quorate";
@@ -23,6 +23,15 @@ fn lint(role: &str, config: &Path) {
 fn the_chart_has_the_version_of_the_binary() {
     let version = format!("\nappVersion: {}\n", env!("CARGO_PKG_VERSION"));
     assert!(read(&deploy(CHART).join("Chart.yaml")).contains(&version));
+}
+
+#[test]
+fn the_image_is_built_from_every_crate() {
+    let (manifest, ignored) = (read(&workspace().join("Cargo.toml")), read(&workspace().join(".dockerignore")));
+    let members = manifest.split("members = [").nth(1).and_then(|rest| rest.split(']').next()).expect("a list");
+    for member in members.split('"').skip(1).step_by(2) {
+        assert!(ignored.contains(&format!("\n!{member}\n")), ".dockerignore leaves out {member}");
+    }
 }
 
 /// The files in the ConfigMaps of rendered manifests.
@@ -56,6 +65,8 @@ fn the_helm_chart_renders_valid_configurations() {
     let minimal = format!("clusterId={},node.replicas=4", written["cluster_id"].as_str().expect("an ID"));
     let full = format!("{minimal},chaos.enabled=true,kafka=false,node.walStorage.size=8Gi");
     let full = format!("{full},node.settings=tail_cache_bytes = 134217728,observer.settings=log_filter = 'warn'");
+    let full = format!("{full},objectStore.url=file://{},objectStore.credentialsSecret=s3", text(folder.path()));
+    let full = format!("{full},objectStore.serviceAccountName=archive");
     assert!(helm(&["template", "log"], "kafka=true").stderr.contains("clusterId"));
 
     for (values, count) in [(minimal, 7), (full, 8)] {
@@ -66,6 +77,8 @@ fn the_helm_chart_renders_valid_configurations() {
         assert!(manifests.contains("name: console, port: 8101"), "no service has the console's port");
         for (name, content) in files {
             assert_eq!(content.contains(CONSOLE_LISTEN), name.contains("observer"), "{name}");
+            let has_store = values.contains("objectStore") && name.contains("node");
+            assert_eq!(content.contains("object_store_url"), has_store, "{name}");
             let path = folder.path().join(name);
             std::fs::write(&path, content.replace("/etc/quorate-tls", text(&out))).expect("writable");
             match name {

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::process::{Child, Command};
 
 use quorate_chaos::cluster::layout::ReservedPorts;
-use quorate_chaos::cluster::Cluster;
+use quorate_chaos::cluster::{Cluster, LaunchOptions};
 use quorate_client::Record;
 use serde_json::Value;
 
 use super::{deploy, has_programs, output, read, text, workspace};
-use crate::common::{kill_nodes, pipe, quorate, runtime, until};
-use crate::security::fixture::{separate, User};
+use crate::common::{binary, kill_nodes, pipe, quorate, runtime, until};
+use crate::security::fixture::User;
 
 const ALERTS: &str = "prometheus/alerts.yaml";
 const DASHBOARD: &str = "grafana/quorate.json";
@@ -162,7 +162,11 @@ fn prometheus_answers_every_dashboard_query_and_alerts_on_a_killed_node() {
     if !has_programs(&["prometheus", "promtool", "kcat", "curl"], "install the packages prometheus, kcat and curl") {
         return;
     }
-    let cluster = separate();
+    let store = tempfile::tempdir().expect("a folder");
+    let environment = vec![("QUORATE_OBJECT_STORE_URL", format!("file://{}", text(store.path())))];
+    let launch = LaunchOptions { secure: true, environment, ..binary().into() };
+    let cluster = Cluster::start_with(launch, "never").unwrap_or_else(|e| panic!("{e}"));
+    quorate(&cluster, &["topic", "create", "ledger", "--tiered"]).ok();
     let prometheus = Prometheus::start(&cluster);
     prometheus.wait_for("sum(up) == 6");
 

@@ -1,0 +1,270 @@
+//! `quorate topic recover`: brings a topic from a bucket into this cluster (protocol T5).
+//!
+//! The objects are copied first, and the topic is created last. So a failed recovery leaves no incomplete topic.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use quorate_bucket::recovery::{copy_partition, list_topics, StoredTopic};
+use quorate_bucket::{Bucket, BucketError, PartitionFolder};
+use quorate_client::{Client, PartitionNo, Reason, StartAt, TopicId};
+use quorate_proto::groups::GroupName;
+use quorate_proto::internal::Manifest;
+use quorate_proto::names::TopicName;
+use quorate_proto::v1::{CreateTopicRequest, TopicRecovery};
+use serde_json::{json, Value};
+
+use super::args::RecoverArgs;
+use super::tiering::object_store_url;
+use crate::support::connect::{client, with_timeout};
+use crate::support::error::CliError;
+use crate::support::options::GlobalArgs;
+use crate::support::output::{escape, plural, Output, Text};
+use crate::support::signals::Interrupt;
+use crate::support::time::format_timestamp;
+use crate::support::units::format_size;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A topic in a bucket, with the newest manifest of each partition.
+struct Source {
+    bucket: Bucket,
+    topic: StoredTopic,
+    manifests: Vec<Manifest>,
+}
+
+pub async fn run(args: &RecoverArgs, global: &GlobalArgs, output: &Output) -> Result<(), CliError> {
+    let bucket = Bucket::open(&args.from)?;
+    let topics = list_topics(&bucket).await?;
+    if topics.is_empty() {
+        return Err(CliError::error(format!("{} has no topics", bucket.url_of("")))
+            .with_hint("--from takes the old cluster's `object_store_url`, without a cluster ID."));
+    }
+    let Some(old_name) = &args.topic else {
+        output.result(|| list_json(&topics), || list_text(&topics));
+        return Ok(());
+    };
+    let name = full_name(args.new_name.as_ref().unwrap_or(old_name))?;
+    let topic = select(topics, &full_name(old_name)?, args.id.as_deref())?;
+    let source = Source { manifests: topic.manifests(&bucket).await?, bucket, topic };
+    if !args.dry_run {
+        source.recover(&name, &client(global).await?, global, output).await?;
+    }
+    output.result(|| source.to_json(&name, !args.dry_run), || source.to_text(&name, !args.dry_run));
+    Ok(())
+}
+
+fn full_name(name: &str) -> Result<String, CliError> {
+    name.parse::<TopicName>().map(|name| name.to_string()).map_err(|bad| CliError::usage(bad.to_string()))
+}
+
+fn select(mut topics: Vec<StoredTopic>, name: &str, id: Option<&str>) -> Result<StoredTopic, CliError> {
+    topics.retain(|topic| id.is_none_or(|id| TopicId::from_hex(id) == Some(topic.id)));
+    // A topic without a readable manifest may be the one that is meant.
+    topics.retain(|topic| topic.manifest.as_ref().ok().is_none_or(|manifest| manifest.topic == name));
+    let hint = "Run the command without a topic to list those in the bucket.";
+    match topics.len() {
+        0 => Err(CliError::usage(format!("the bucket has no such topic: {name}")).with_hint(hint)),
+        1 => Ok(topics.remove(0)),
+        count => Err(CliError::usage(format!("{count} topics in the bucket may be {name}; select one with --id"))
+            .with_hint(hint)),
+    }
+}
+
+fn list_json(topics: &[StoredTopic]) -> Value {
+    let one = |topic: &StoredTopic| {
+        let manifest = topic.manifest.as_ref().ok();
+        json!({
+            "topic": manifest.map(|manifest| &manifest.topic),
+            "topic_id": topic.id.to_string(),
+            "cluster_id": topic.cluster.to_string(),
+            "partitions": manifest.map(|manifest| manifest.partition_count),
+            "deleted": manifest.map(|manifest| manifest.deleted),
+            "error": topic.manifest.as_ref().err().map(ToString::to_string),
+        })
+    };
+    json!({ "schema": "quorate.bucket_topics.v1", "topics": topics.iter().map(one).collect::<Value>() })
+}
+
+fn list_text(topics: &[StoredTopic]) -> Text {
+    let mut text = Text::default();
+    for of_cluster in topics.chunk_by(|left, right| left.cluster == right.cluster) {
+        text.line(&format!("cluster {}:", of_cluster[0].cluster));
+        let row = |topic: &StoredTopic| {
+            let (name, partitions) = topic.manifest.as_ref().map_or_else(
+                |_| ("(no readable manifest)".to_owned(), String::new()),
+                |found| {
+                    (
+                        escape(&found.topic) + if found.deleted { " (deleted)" } else { "" },
+                        found.partition_count.to_string(),
+                    )
+                },
+            );
+            vec![name, partitions, topic.id.to_string()]
+        };
+        text.table(&["topic", "partitions", "id"], of_cluster.iter().map(row).collect(), &[1]);
+    }
+    text.line("Nothing was recovered. Repeat the command with a topic's name.");
+    text
+}
+
+impl Source {
+    async fn recover(&self, name: &str, client: &Client, global: &GlobalArgs, output: &Output) -> Result<(), CliError> {
+        let cluster = with_timeout(global, "topic recover", destination(client, name)).await?;
+        let (id, interrupt) =
+            (TopicId(rand::random()), Interrupt::install("interrupted; the copied objects were not deleted")?);
+        let copied = tokio::select! {
+            copied = self.copy(&cluster, id, output) => copied.map_err(CliError::from),
+            () = interrupt.received() => Err(CliError::error("interrupted")),
+        };
+        output.progress("");
+        let failure = match copied {
+            Err(error) => error,
+            Ok(()) => match client.admin().create_topic_from_request(self.request(name, id)).await {
+                Ok(_) => return self.wait_until_served(client, name).await,
+                Err(refusal)
+                    if matches!(
+                        refusal.reason,
+                        Reason::Forbidden | Reason::LimitExceeded | Reason::InvalidArgument
+                    ) =>
+                {
+                    refusal.into()
+                }
+                // An earlier attempt may have created the topic, which then needs its objects.
+                Err(refusal) => {
+                    let hint = format!("Unless a topic has the ID {id}, delete {}.", cluster.folder(id).url_of(""));
+                    return Err(CliError::from(refusal).with_hint(&hint));
+                }
+            },
+        };
+        Err(match cluster.folder(id).delete_all().await {
+            Ok(_) => failure.with_hint("The topic was not created, and the copies were deleted."),
+            Err(_) => {
+                failure.with_hint(&format!("The topic was not created. Delete {}.", cluster.folder(id).url_of("")))
+            }
+        })
+    }
+
+    async fn copy(&self, cluster: &Bucket, id: TopicId, output: &Output) -> Result<(), BucketError> {
+        let (copied, total) = (AtomicU64::new(0), format_size(self.manifests.iter().map(bytes).sum()));
+        let mut work = std::pin::pin!(async {
+            for (number, manifest) in (0..).zip(&self.manifests) {
+                let to = PartitionFolder::new(cluster, id, PartitionNo(number));
+                copy_partition(&self.topic.partition(&self.bucket, number), &to, manifest, &copied).await?;
+            }
+            Ok(())
+        });
+        loop {
+            if let Ok(result) = tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
+                return result;
+            }
+            output.progress(&format!("copied {} of {total}", format_size(copied.load(Ordering::Relaxed))));
+        }
+    }
+
+    fn groups(&self) -> BTreeSet<String> {
+        let names = self.manifests.iter().flat_map(|manifest| &manifest.groups).map(|offset| &offset.group);
+        names.filter(|name| name.parse::<GroupName>().is_ok()).cloned().collect()
+    }
+
+    fn request(&self, name: &str, id: TopicId) -> CreateTopicRequest {
+        let newest = self.manifests.iter().max_by_key(|manifest| manifest.written_at_us);
+        CreateTopicRequest {
+            topic: name.to_owned(),
+            partitions: self.manifests.len() as u32,
+            settings: newest.and_then(|manifest| manifest.settings),
+            partitioner: newest.map_or(0, |manifest| manifest.partitioner),
+            recovery: Some(TopicRecovery {
+                topic_id: id.to_bytes().to_vec().into(),
+                groups: self.groups().into_iter().collect(),
+            }),
+            ..CreateTopicRequest::default()
+        }
+    }
+
+    /// A partition answers only once it has loaded its history.
+    async fn wait_until_served(&self, client: &Client, name: &str) -> Result<(), CliError> {
+        for partition in (0..).map(PartitionNo).take(self.manifests.len()) {
+            client.list_offset(name, partition, StartAt::Latest).await.map_err(|refusal| {
+                CliError::from(refusal)
+                    .with_hint("The topic was created, but is not served yet. See `quorate topic describe`.")
+            })?;
+        }
+        Ok(())
+    }
+
+    fn to_json(&self, name: &str, done: bool) -> Value {
+        let partition = |manifest: &Manifest| {
+            let groups = manifest.groups.iter().map(|one| (one.group.clone(), one.offset.min(manifest.end)));
+            json!({
+                "partition": manifest.partition,
+                "low_watermark": manifest.low_watermark,
+                "end_offset": manifest.end,
+                "bytes": bytes(manifest),
+                "last_record_us": manifest.extents.last().map(|last| last.last_time_us),
+                "manifest_written_at_us": manifest.written_at_us,
+                "known_lost_records": known_lost(manifest),
+                "groups": groups.collect::<Value>(),
+            })
+        };
+        json!({
+            "schema": "quorate.topic_recover.v1",
+            "done": done,
+            "topic": name,
+            "source_cluster_id": self.topic.cluster.to_string(),
+            "source_topic_id": self.topic.id.to_string(),
+            "partition": self.manifests.iter().map(partition).collect::<Value>(),
+        })
+    }
+
+    fn to_text(&self, name: &str, done: bool) -> Text {
+        let (mut text, verb) = (Text::default(), if done { "recovered" } else { "would recover" });
+        text.line(&format!("{verb} {name} from cluster {}", self.topic.cluster));
+        let row = |manifest: &Manifest| {
+            let last =
+                manifest.extents.last().map_or_else(|| "-".to_owned(), |last| format_timestamp(last.last_time_us));
+            vec![
+                manifest.partition.to_string(),
+                manifest.low_watermark.to_string(),
+                manifest.end.to_string(),
+                format_size(bytes(manifest)),
+                last,
+            ]
+        };
+        text.table(
+            &["partition", "first", "end", "size", "last record"],
+            self.manifests.iter().map(row).collect(),
+            &[0, 1, 2, 3],
+        );
+        text.line("Records from each end on were not uploaded. New records get those offsets.");
+        if let lost @ 1.. = self.manifests.iter().map(known_lost).sum::<u64>() {
+            text.line(&format!("The old cluster had at least {} beyond those ends.", plural(lost, "record")));
+        }
+        let groups = self.groups().into_iter().collect::<Vec<_>>().join(", ");
+        text.line(&format!("Consumer groups with offsets: {}.", if groups.is_empty() { "none" } else { &groups }));
+        text.line("Idempotency keys are not recovered: a record that is sent again may be stored twice.");
+        text
+    }
+}
+
+/// This cluster's folder in its object store. Fails before anything is copied if the name is taken.
+async fn destination(client: &Client, name: &str) -> Result<Bucket, CliError> {
+    match client.admin().describe_topic(name).await {
+        Ok(_) => return Err(CliError::usage(format!("{name} exists already; choose another name with --as"))),
+        Err(refusal) if refusal.reason != Reason::UnknownTopic => return Err(refusal.into()),
+        Err(_) => {}
+    }
+    let unknown = || CliError::error("no data node reports its object store; this needs `describe` on the cluster");
+    let url = object_store_url(&client.admin()).await?.ok_or_else(unknown)?;
+    Ok(Bucket::open(&url)?.folder(client.cluster_id()))
+}
+
+fn bytes(manifest: &Manifest) -> u64 {
+    manifest.extents.iter().map(|extent| extent.bytes).sum()
+}
+
+/// The records that existed when the manifest was written, and were not uploaded.
+fn known_lost(manifest: &Manifest) -> u64 {
+    manifest.high_watermark.saturating_sub(manifest.end)
+}

@@ -1,0 +1,111 @@
+//! An object store that is away, misconfigured or damaged.
+
+use std::path::Path;
+
+use quorate_chaos::cluster::Cluster;
+
+use super::fixture::*;
+use crate::common::{can_mount, cluster, pipe, quorate, quorate_offline, scrape, until};
+
+#[test]
+fn an_outage_is_harmless_and_damage_is_never_skipped() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (store, away) = (folder.path().join("store"), folder.path().join("away"));
+    std::fs::create_dir(&store).expect("a new folder");
+    let plain = cluster();
+    assert!(failure(&plain, "topic create ledger --tiered").1.to_string().contains("object_store_url"));
+    assert!(failure(&plain, "topic create ledger --local-retention-age 1h").1.to_string().contains("--tiered"));
+
+    // The first segment is written before tiering is on, so its object needs several range requests.
+    let mut cluster = with_store(plain, &store, "");
+    json(&cluster, "topic create ledger");
+    publish(&cluster, 0..100);
+    json(&cluster, "topic alter ledger --tiered --local-retention-bytes 1MiB");
+    wait_for_upload(&cluster, 100, 0);
+    publish(&cluster, 100..120);
+    wait_for_upload(&cluster, 120, 100);
+
+    std::fs::rename(&store, &away).expect("renames");
+    publish(&cluster, 120..160);
+    restart(&mut cluster);
+    publish(&cluster, 160..200);
+    let failing = wait_for(&cluster, "the failure and the lag are reported", |partition| {
+        partition["tiering"]["error"].is_string()
+            && partition["tiering"]["pending_bytes"].as_u64() > Some(80 * RECORD_BYTES as u64)
+    });
+    assert!(failing["tiering"]["remote_end"] == 120 && failing["tiering"]["upload_lag_ms"] != 0, "{failing}");
+    assert_reads(&cluster, "--from 120", 120..200);
+    let remote = quorate(&cluster, &["consume", TOPIC, "--from", "0", "--count", "1", "--timeout", "3s"]);
+    assert!(remote.stdout.is_empty() && remote.stderr.contains("OBJECT_STORE_UNAVAILABLE"), "{}", remote.stderr);
+    assert_eq!(failure(&cluster, "verify ledger --remote").0, 10);
+    let log = std::fs::read_to_string(cluster.files().log("node-1")).expect("a log");
+    assert!(log.contains("ALARM: the object store cannot be used"), "{log}");
+    assert_eq!([lint(&cluster, &url(&store)), lint(&cluster, "s4://bucket"), lint(&cluster, &url(&away))], [2, 2, 0]);
+
+    std::fs::rename(&away, &store).expect("renames");
+    wait_for_upload(&cluster, 200, 120);
+    assert_eq!(total(&cluster, "quorate_object_store_damaged_total"), 0.0, "an outage is not damage");
+    damage_is_a_typed_error_and_an_alarm(&cluster, &store);
+
+    let requests = || total(&cluster, "quorate_object_store_requests_total{operation=\"read\"}");
+    let before = requests();
+    assert_reads(&cluster, "--from 0", 0..200);
+    let (ranges, objects) = (requests() - before, files(&store, "/segments/").len() as f64);
+    assert!((1.0..=2.0 * objects + 7.0).contains(&ranges), "{ranges} requests for 12.5 MiB in {objects} objects");
+    assert!(total(&cluster, "quorate_catch_up_read_ahead_bytes_total") > 0.0);
+}
+
+fn damage_is_a_typed_error_and_an_alarm(cluster: &Cluster, store: &Path) {
+    let object = &files(store, "/segments/")[0];
+    let intact = std::fs::read(object).expect("an object");
+    let mut flipped = intact.clone();
+    flipped[50 * RECORD_BYTES] ^= 1;
+    for (content, symptom) in
+        [(Some(&flipped[..]), "checksum"), (Some(&intact[..1_000]), "ends before"), (None, "missing")]
+    {
+        content.map_or_else(|| std::fs::remove_file(object), |bytes| std::fs::write(object, bytes)).expect("writable");
+        let error = failure(cluster, "consume ledger --from 50 --count 1 --timeout 60s").1["error"].take();
+        assert!(error["reason"] == "CORRUPT" && error.to_string().contains(symptom), "{error}");
+        let (code, verified) = failure(cluster, "verify ledger --remote");
+        assert!(code == 12 && verified["partitions"][0]["differences"][0]["to_offset"] == 100, "{verified}");
+        let (_, recovery) = failure(cluster, &format!("topic recover ledger --as copy --from {}", url(store)));
+        assert_eq!(recovery["error"]["reason"], "CORRUPT");
+    }
+    assert!(total(cluster, "quorate_object_store_damaged_total") >= 3.0);
+    wait_for(cluster, "a sweep finds the missing object", |partition| partition["tiering"]["error"].is_string());
+    assert!(failure(cluster, "cluster health").1.to_string().contains("is missing"));
+    std::fs::write(object, intact).expect("writable");
+}
+
+#[test]
+#[ignore = "long: needs root to mount small disks"]
+fn a_disk_that_fills_during_an_outage_refuses_publishes_and_is_freed_afterwards() {
+    if !can_mount() {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a folder");
+    let store = folder.path().join("store");
+    let cluster = with_store(crate::disk_faults::on_small_disks(), &store, "segment_bytes = 8388608");
+    json(&cluster, "topic create ledger --tiered --local-retention-bytes 1MiB");
+    publish(&cluster, 0..64);
+    let rows = quorate(&cluster, &["consume", TOPIC, "--until", "end"]).ok().stdout;
+    let produce = || pipe(cluster.command().args(["produce", TOPIC, "--timeout", "10s"]), &rows);
+    until("STORAGE_FULL", || Some(produce()).filter(|done| (done.text() + &done.stderr).contains("STORAGE_FULL")));
+    assert_reads(&cluster, "--from 0", 0..64);
+
+    std::fs::create_dir(&store).expect("a new folder");
+    until("publishes are accepted again", || (produce().code() == 0).then_some(()));
+    assert_reads(&cluster, "--from 0", 0..64);
+    json(&cluster, "verify ledger --remote");
+}
+
+fn lint(cluster: &Cluster, url: &str) -> i32 {
+    let (file, setting) = (cluster.files().config("node-1"), format!("object_store_url={url}"));
+    quorate_offline(&["config", "lint", "server", "--config", &file.to_string_lossy(), "--set", &setting]).code()
+}
+
+/// The sum of a series over the data nodes.
+fn total(cluster: &Cluster, series: &str) -> f64 {
+    let pages: String = (1..=3).map(|id| scrape(cluster.ports().node_metrics(id))).collect();
+    pages.lines().filter_map(|line| line.strip_prefix(series)?.trim().parse::<f64>().ok()).sum()
+}

@@ -1,0 +1,7 @@
+//! Tiered storage. `s3` uses a real S3 server, and the others a `file://` store.
+
+mod faults;
+mod fixture;
+mod history;
+mod s3;
+mod seaweed;
