@@ -71,3 +71,55 @@ tests:
             exp_annotations:
               summary: Kafka groups keep rebalancing.
               runbook_url: docs/operations/kafka.md#groups-keep-rebalancing
+
+  - name: failing uploads give the time left on each data node whose disk fills, and only in their own cluster
+    interval: 1m
+    input_series:
+      - { series: 'quorate_tiered_failing{cluster="a", instance="leader", topic="ledger"}', values: 0x9 1x10 0x5 }
+      - { series: 'quorate_tiered_upload_lag_seconds{cluster="a", topic="ledger"}', values: 300+60x20 0x5 }
+      - { series: 'quorate_replicas{cluster="a", instance="leader"}', values: 1x25 }
+      - { series: 'quorate_disk_free_bytes{cluster="a", instance="leader"}', values: 6600+60x25 }
+      - { series: 'quorate_replicas{cluster="a", instance="follower"}', values: 1x25 }
+      - { series: 'quorate_disk_free_bytes{cluster="a", instance="follower", directory="data"}', values: 6600-60x25 }
+      - { series: 'quorate_disk_free_bytes{cluster="a", instance="follower", directory="wal"}', values: 100x25 }
+      - { series: 'quorate_disk_free_bytes{cluster="a", instance="observer"}', values: 6600-60x25 }
+      - { series: 'quorate_replicas{cluster="b", instance="other"}', values: 1x25 }
+      - { series: 'quorate_disk_free_bytes{cluster="b", instance="other"}', values: 6600-60x25 }
+    alert_rule_test:
+      - { alertname: QuorateDiskFillingWithoutUploads, eval_time: 9m }
+      - alertname: QuorateDiskFillingWithoutUploads
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { cluster: a, instance: follower, severity: critical }
+            exp_annotations:
+              summary: Uploads fail, and the disk of follower is full in 1h 30m 0s.
+              runbook_url: docs/runbooks/object-store-unavailable.md
+      - { alertname: QuorateDiskFillingWithoutUploads, eval_time: 22m }
+      - alertname: QuorateUploadsFailing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { cluster: a, topic: ledger, severity: warning }
+            exp_annotations:
+              summary: A leader of ledger gets errors from the object store.
+              runbook_url: docs/runbooks/object-store-unavailable.md
+      - alertname: QuorateUploadsLagging
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { cluster: a, topic: ledger, severity: warning }
+            exp_annotations:
+              summary: The uploads of ledger are 25m 0s behind.
+              runbook_url: docs/runbooks/object-store-unavailable.md
+
+  - name: one read of a damaged object alerts for an hour
+    interval: 1m
+    input_series:
+      - { series: 'quorate_object_store_damaged_total{instance="n1"}', values: 0x5 1x70 }
+    alert_rule_test:
+      - alertname: QuorateObjectDamaged
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: { instance: n1, severity: critical }
+            exp_annotations:
+              summary: n1 has found a missing or corrupt object.
+              runbook_url: docs/runbooks/object-damaged.md
+      - { alertname: QuorateObjectDamaged, eval_time: 70m }

@@ -144,6 +144,51 @@ groups:
           summary: 'Cluster time has jumped, and retention is paused.'
           runbook_url: '{{ or $externalLabels.quorate_docs "docs" }}/runbooks/clock-jump.md'
 
+  # Publishing does not need the object store until a disk is full.
+  - name: quorate-tiered-storage
+    rules:
+      - alert: QuorateUploadsFailing
+        expr: max by (cluster, topic) (quorate_tiered_failing) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A leader of {{ $labels.topic }} gets errors from the object store.'
+          runbook_url: '{{ or $externalLabels.quorate_docs "docs" }}/runbooks/object-store-unavailable.md'
+
+      # A lag of up to `upload_interval_s` is normal. The threshold is three times its default.
+      - alert: QuorateUploadsLagging
+        expr: max by (cluster, topic) (quorate_tiered_upload_lag_seconds) > 900
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The uploads of {{ $labels.topic }} are {{ $value | humanizeDuration }} behind.'
+          runbook_url: '{{ or $externalLabels.quorate_docs "docs" }}/runbooks/object-store-unavailable.md'
+
+      # Only leaders report the failure, but the disks of their followers fill too.
+      - alert: QuorateDiskFillingWithoutUploads
+        expr: |
+          min by (cluster, instance) (
+            round(quorate_disk_free_bytes / (-deriv(quorate_disk_free_bytes[10m]) > 0), 60)
+          ) < 24 * 3600
+          and on (cluster, instance) quorate_replicas > 0
+          and on (cluster) quorate_tiered_failing > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Uploads fail, and the disk of {{ $labels.instance }} is full in {{ $value | humanizeDuration }}.'
+          runbook_url: '{{ or $externalLabels.quorate_docs "docs" }}/runbooks/object-store-unavailable.md'
+
+      - alert: QuorateObjectDamaged
+        expr: increase(quorate_object_store_damaged_total[1h]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} has found a missing or corrupt object.'
+          runbook_url: '{{ or $externalLabels.quorate_docs "docs" }}/runbooks/object-damaged.md'
+
   # A process cannot restart with broken files, and cannot connect with an expired certificate.
   - name: quorate-certificates
     rules:

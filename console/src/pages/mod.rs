@@ -2,6 +2,7 @@
 //!
 //! - `overview.rs`, `health.rs`: the first page, and its sentence on the cluster's health.
 //! - `topics.rs`, `partition.rs`: topics and their partitions; one partition's replicas and the handoff.
+//! - `tiering.rs`: the card on tiered storage, which both of them show.
 //! - `messages.rs`, `record.rs`: the message browser; one record with its trace.
 //! - `groups.rs`, `dead_letters.rs`, `reset.rs`: consumer groups and their actions.
 //! - `nodes.rs`: nodes with the drain, and clients.
@@ -20,6 +21,7 @@ mod partition;
 mod record;
 mod reset;
 mod tasks;
+mod tiering;
 mod topics;
 
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use maud::{html, Markup};
 use quorate_client::Refusal;
 use quorate_proto::v1::ReplicaDescription;
 
-use super::{health, topics};
+use super::{health, tiering, topics};
 use crate::http::Visit;
 use crate::view::format::{self, count, NONE};
 use crate::view::{widgets, Page};
@@ -34,6 +34,7 @@ pub async fn show(visit: Visit) -> Result<Page, Refusal> {
             ("End offset", count(partition.high_watermark)),
         ]))
         (widgets::card("Replicas", &widgets::table(&headings, rows, "")))
+        (tiering::card(None, std::slice::from_ref(&partition)))
         (widgets::card("State", &html! {
             div.body {
                 @for explanation in &why.explanations { (health::explanation(explanation)) }

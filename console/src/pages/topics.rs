@@ -6,7 +6,7 @@ use maud::{html, Markup};
 use quorate_client::{Partitioner, Refusal, Retention};
 use quorate_proto::v1::{PartitionDescription, ReplicaDescription, TopicDescription};
 
-use super::partition_link;
+use super::{partition_link, tiering};
 use crate::http::Visit;
 use crate::view::format::{self, count, plural, NONE};
 use crate::view::{widgets, Page, Tone};
@@ -92,6 +92,7 @@ pub async fn show(visit: Visit) -> Result<Page, Refusal> {
             ("Retention", retention(&topic)),
         ]))
         section.card { (widgets::table(&headings, rows, "")) (pager) }
+        (tiering::card(Some(Retention::from(topic.settings)), shown))
         (widgets::unless_authoritative(why.authoritative))
     };
     let browse = html! { a.button.primary href={ "/topics/" (name) "/messages" } { "Browse messages" } };

@@ -15,6 +15,15 @@ imagePullSecrets: []
 kafka: true
 logFormat: json
 
+# Tiered storage (docs/operations/tiered-storage.md). Only the data nodes use these values.
+objectStore:
+  # Such as s3://BUCKET/PREFIX?region=REGION. Never change it without copying the objects.
+  url: ""
+  # An existing secret whose keys become variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  credentialsSecret: ""
+  # Or an existing service account that is bound to a role with rights on the bucket.
+  serviceAccountName: ""
+
 # There are always three observers.
 observer:
   # Overrides image.tag, so that the observers can be upgraded first.

@@ -80,6 +80,9 @@ metrics_listen = "0.0.0.0:9301"
 kafka_listen = "0.0.0.0:9092"
 kafka_advertise = "{{ $host }}:9092"
 {{- end }}
+{{- with $values.objectStore.url }}
+object_store_url = {{ quote . }}
+{{- end }}
 {{- if $values.node.walStorage.size }}
 wal_dir = "/var/lib/quorate-log/wal"
 {{- end }}

@@ -37,6 +37,9 @@ spec:
       terminationGracePeriodSeconds: 60
       # Otherwise Quorate would be process 1, which the chaos job cannot kill from inside the container.
       shareProcessNamespace: true
+      {{- if and $isNode $.Values.objectStore.serviceAccountName }}
+      serviceAccountName: {{ quote $.Values.objectStore.serviceAccountName }}
+      {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -67,6 +70,11 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: { fieldPath: metadata.name }
+          {{- if and $isNode $.Values.objectStore.credentialsSecret }}
+          # Missing credentials must stop only the uploads, not the pod.
+          envFrom:
+            - secretRef: { name: {{ quote $.Values.objectStore.credentialsSecret }}, optional: true }
+          {{- end }}
           ports:
             - { name: client, containerPort: {{ ternary 7301 7101 $isNode }} }
             - { name: peer, containerPort: {{ ternary 7401 7201 $isNode }} }
