@@ -3,6 +3,8 @@
 //! The source is only read. So a recovery can be rehearsed against the bucket of a running cluster, and the recovered
 //! topic does not depend on the source afterwards.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{stream, StreamExt, TryStreamExt};
@@ -14,6 +16,28 @@ use crate::{Bucket, BucketError, PartitionFolder};
 
 /// The number of requests in flight. Each copy holds one segment in memory.
 const CONCURRENCY: usize = 8;
+
+/// Why a recovery has failed.
+#[derive(Debug)]
+pub struct RecoveryError {
+    /// The request that failed.
+    pub cause: BucketError,
+    /// For a damaged object: its partition, and its offsets unless it is the manifest.
+    pub damage: Option<(u32, Option<Range<u64>>)>,
+}
+
+impl RecoveryError {
+    fn at(partition: u32, extent: Option<&Extent>) -> impl FnOnce(BucketError) -> Self {
+        let offsets = extent.map(|extent| extent.base..extent.end);
+        move |cause| Self { damage: cause.is_damage().then_some((partition, offsets)), cause }
+    }
+}
+
+impl From<BucketError> for RecoveryError {
+    fn from(cause: BucketError) -> Self {
+        Self { cause, damage: None }
+    }
+}
 
 /// A topic that has objects in a bucket.
 #[derive(Clone, Debug)]
@@ -58,18 +82,57 @@ impl StoredTopic {
         PartitionFolder::new(&bucket.folder(self.cluster), self.id, PartitionNo(number))
     }
 
-    /// The newest manifest of every partition, in order.
+    /// The newest manifest of every partition, in order. A partition that is in `only` keeps just the segments that
+    /// lie entirely within its range of offsets. With an empty range, it needs no manifest in the bucket.
     ///
     /// # Errors
-    /// `Missing` or `Corrupt` if a partition has no valid manifest; `Unavailable`.
-    pub async fn manifests(&self, bucket: &Bucket) -> Result<Vec<Manifest>, BucketError> {
+    /// `Missing` or `Corrupt` if a partition has no valid manifest; `Invalid` if a range selects nothing; `Unavailable`.
+    pub async fn manifests(
+        &self,
+        bucket: &Bucket,
+        only: &BTreeMap<u32, Range<u64>>,
+    ) -> Result<Vec<Manifest>, RecoveryError> {
+        let any = &self.manifest.clone()?;
+        if let Some((number, _)) = only.range(any.partition_count..).next() {
+            return Err(BucketError::Invalid(format!("the topic has no partition {number}")).into());
+        }
         let read = |number| async move {
+            let (folder, range) = (self.partition(bucket, number), only.get(&number));
+            if let Some(&Range { end, .. }) = range.filter(|range| range.is_empty()) {
+                let empty = Manifest { extents: Vec::new(), groups: Vec::new(), ..any.clone() };
+                return Ok(Manifest { partition: number, low_watermark: end, end, high_watermark: end, ..empty });
+            }
             let missing =
                 || BucketError::Missing(bucket.url_of(&format!("{}/{}/{number}/manifests", self.cluster, self.id)));
-            self.partition(bucket, number).newest_manifest().await?.ok_or_else(missing)
+            let manifest = folder.newest_manifest().await.and_then(|found| found.ok_or_else(missing));
+            let manifest = manifest.map_err(RecoveryError::at(number, None))?;
+            match range {
+                Some(range) => narrow(&folder, manifest, range).await,
+                None => Ok(manifest),
+            }
         };
-        stream::iter(0..self.manifest.clone()?.partition_count).map(read).buffered(CONCURRENCY).try_collect().await
+        stream::iter(0..any.partition_count).map(read).buffered(CONCURRENCY).try_collect().await
     }
+}
+
+/// Keeps the segments whose retained records lie entirely within `range`.
+async fn narrow(folder: &PartitionFolder, manifest: Manifest, range: &Range<u64>) -> Result<Manifest, RecoveryError> {
+    let start = |extent: &Extent| extent.base.max(manifest.low_watermark);
+    let is_within = |extent: &Extent| (range.start..extent.end).contains(&start(extent)) && extent.end <= range.end;
+    let mut extents = Vec::new();
+    for extent in manifest.extents.iter().filter(|extent| extent.base < range.end && range.start < extent.end) {
+        if is_within(extent) {
+            extents.push(extent.clone());
+        } else {
+            let segments =
+                folder.segments_of(extent).await.map_err(RecoveryError::at(manifest.partition, Some(extent)))?;
+            extents.extend(segments.into_iter().filter(is_within));
+        }
+    }
+    let nothing =
+        || BucketError::Invalid(format!("partition {} has no whole object within these offsets", manifest.partition));
+    let (first, last) = extents.first().zip(extents.last()).ok_or_else(nothing)?;
+    Ok(Manifest { low_watermark: start(first), end: last.end, extents, ..manifest })
 }
 
 /// Verifies and copies the objects of a manifest, and then writes [`ObjectName::RECOVERY`]. `copied` counts the bytes.
@@ -81,15 +144,15 @@ pub async fn copy_partition(
     to: &PartitionFolder,
     manifest: &Manifest,
     copied: &AtomicU64,
-) -> Result<(), BucketError> {
+) -> Result<(), RecoveryError> {
     // The copies get term 0, so that they precede every job of the new cluster.
     let job = |extent: &Extent| JobId { term: Term::ZERO, sequence: extent.base };
     let copy = |segment: Extent| async move {
-        let data = from.read_segment(&segment).await?;
+        let data = from.read_segment(&segment).await.map_err(RecoveryError::at(manifest.partition, Some(&segment)))?;
         let copy = Extent { term: 0, sequence: job(&segment).sequence, ..segment };
         to.create(copy.name(), data).await?;
         copied.fetch_add(copy.bytes, Ordering::Relaxed);
-        Ok::<_, BucketError>(copy)
+        Ok::<_, RecoveryError>(copy)
     };
     let copy_all =
         |segments: Vec<Extent>| stream::iter(segments).map(copy).buffered(CONCURRENCY).try_collect::<Vec<_>>();
@@ -97,11 +160,12 @@ pub async fn copy_partition(
     for run in manifest.extents.chunk_by(|left, right| !left.is_page() && !right.is_page()) {
         match run {
             [page] if page.is_page() => {
-                let segments = copy_all(from.segments_of(page).await?).await?;
-                extents.push(to.write_page(job(page), segments).await?);
+                let segments =
+                    from.segments_of(page).await.map_err(RecoveryError::at(manifest.partition, Some(page)))?;
+                extents.push(to.write_page(job(page), copy_all(segments).await?).await?);
             }
             segments => extents.extend(copy_all(segments.to_vec()).await?),
         }
     }
-    to.write_manifest(ObjectName::RECOVERY, &Manifest { extents, ..manifest.clone() }).await
+    Ok(to.write_manifest(ObjectName::RECOVERY, &Manifest { extents, ..manifest.clone() }).await?)
 }

@@ -110,6 +110,20 @@ tests:
               summary: The uploads of ledger are 25m 0s behind.
               runbook_url: docs/runbooks/object-store-unavailable.md
 
+  - name: reads that keep failing alert, and a single failure does not
+    interval: 1m
+    input_series:
+      - { series: 'quorate_object_store_errors_total{instance="n1", operation="read"}', values: 0+5x10 }
+      - { series: 'quorate_object_store_errors_total{instance="n2", operation="read"}', values: 0x8 1x1 }
+    alert_rule_test:
+      - alertname: QuorateRemoteReadsFailing
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: { instance: n1, operation: read, severity: warning }
+            exp_annotations:
+              summary: n1 cannot read from the object store.
+              runbook_url: docs/runbooks/object-store-unavailable.md
+
   - name: one read of a damaged object alerts for an hour
     interval: 1m
     input_series:

@@ -181,6 +181,15 @@ groups:
           summary: 'Uploads fail, and the disk of {{ $labels.instance }} is full in {{ $value | humanizeDuration }}.'
           runbook_url: '{{ or $externalLabels.quorate_docs "docs" }}/runbooks/object-store-unavailable.md'
 
+      - alert: QuorateRemoteReadsFailing
+        expr: increase(quorate_object_store_errors_total{operation="read"}[2m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} cannot read from the object store.'
+          runbook_url: '{{ or $externalLabels.quorate_docs "docs" }}/runbooks/object-store-unavailable.md'
+
       - alert: QuorateObjectDamaged
         expr: increase(quorate_object_store_damaged_total[1h]) > 0
         labels:

@@ -17,6 +17,7 @@ pub const OPTIONAL: &[&str] = &[
     "tls.ca_file",
     "jwt.jwks_file",
     "wal_dir",
+    "object_store_url",
     "advertise",
     "peer_advertise",
     "kafka_listen",

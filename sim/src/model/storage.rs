@@ -147,7 +147,8 @@ impl Segments {
         self.bad_checksum = self.bad_checksum.filter(|marker| deleted.last().is_none_or(|last| marker.at > last.index));
         self.trimmed = deleted.last().map_or(self.trimmed, |last| last.index);
         self.runs.extend(deleted.into_iter().map(|entry| (entry.index, entry.keys)));
-        let needed = LogIndex(if state.key_count == 0 { u64::MAX } else { state.key_runs_from });
+        // Keys may have arrived since a checkpoint that has none.
+        let needed = LogIndex(if state.key_count == 0 { state.applied_index + 1 } else { state.key_runs_from });
         self.runs.retain(|(at, keys)| *at >= needed && !keys.is_empty());
         needed
     }

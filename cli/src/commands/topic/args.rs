@@ -1,5 +1,6 @@
 //! Arguments of `quorate topic`.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -155,7 +156,23 @@ pub struct RecoverArgs {
     /// Name in this cluster [default: the same]
     #[arg(long = "as", value_name = "NAME", requires = "topic")]
     pub new_name: Option<String>,
+    /// Limit a partition to these offsets, to avoid a damaged object: 0=..500 or 0=600..; repeatable
+    #[arg(long, value_name = "P=FROM..END", requires = "topic", value_parser = parse_offsets)]
+    pub offsets: Vec<(u32, Range<u64>)>,
     /// Only show where each partition would end; needs no cluster
     #[arg(long, requires = "topic")]
     pub dry_run: bool,
+}
+
+fn parse_offsets(text: &str) -> Result<(u32, Range<u64>), &'static str> {
+    // Kafka's offsets are signed, and the partition must be able to grow.
+    const MAX: u64 = 1 << 62;
+    let bound = |text: &str, default| if text.is_empty() { Some(default) } else { text.parse().ok() };
+    let parsed = text.split_once('=').and_then(|(partition, range)| {
+        let (from, end) = range.split_once("..")?;
+        Some((partition.parse().ok()?, bound(from, 0)?..bound(end, MAX)?))
+    });
+    parsed
+        .filter(|(_, range)| range.start <= range.end && range.end <= MAX)
+        .ok_or("expected a partition and a range, such as 0=100..500")
 }

@@ -2,12 +2,12 @@
 //!
 //! The objects are copied first, and the topic is created last. So a failed recovery leaves no incomplete topic.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_bucket::recovery::{copy_partition, list_topics, StoredTopic};
-use quorate_bucket::{Bucket, BucketError, PartitionFolder};
+use quorate_bucket::recovery::{copy_partition, list_topics, RecoveryError, StoredTopic};
+use quorate_bucket::{Bucket, PartitionFolder};
 use quorate_client::{Client, PartitionNo, Reason, StartAt, TopicId};
 use quorate_proto::groups::GroupName;
 use quorate_proto::internal::Manifest;
@@ -47,12 +47,30 @@ pub async fn run(args: &RecoverArgs, global: &GlobalArgs, output: &Output) -> Re
     };
     let name = full_name(args.new_name.as_ref().unwrap_or(old_name))?;
     let topic = select(topics, &full_name(old_name)?, args.id.as_deref())?;
-    let source = Source { manifests: topic.manifests(&bucket).await?, bucket, topic };
+    let only: BTreeMap<_, _> = args.offsets.iter().cloned().collect();
+    if only.len() < args.offsets.len() {
+        return Err(CliError::usage("--offsets takes one range for each partition"));
+    }
+    let source = Source { manifests: topic.manifests(&bucket, &only).await?, bucket, topic };
     if !args.dry_run {
         source.recover(&name, &client(global).await?, global, output).await?;
     }
     output.result(|| source.to_json(&name, !args.dry_run), || source.to_text(&name, !args.dry_run));
     Ok(())
+}
+
+impl From<RecoveryError> for CliError {
+    fn from(error: RecoveryError) -> Self {
+        let Some((partition, offsets)) = error.damage else { return error.cause.into() };
+        let other_way = match offsets {
+            Some(lost) => format!(
+                "recover the records before it with `--offsets {partition}=..{}`, or those after it with `--offsets {partition}={}..`",
+                lost.start, lost.end
+            ),
+            None => format!("leave its partition empty with `--offsets {partition}=0..0`"),
+        };
+        Self::from(error.cause).with_hint(&format!("Restore the object, or {other_way}."))
+    }
 }
 
 fn full_name(name: &str) -> Result<String, CliError> {
@@ -146,7 +164,7 @@ impl Source {
         })
     }
 
-    async fn copy(&self, cluster: &Bucket, id: TopicId, output: &Output) -> Result<(), BucketError> {
+    async fn copy(&self, cluster: &Bucket, id: TopicId, output: &Output) -> Result<(), RecoveryError> {
         let (copied, total) = (AtomicU64::new(0), format_size(self.manifests.iter().map(bytes).sum()));
         let mut work = std::pin::pin!(async {
             for (number, manifest) in (0..).zip(&self.manifests) {
@@ -237,7 +255,7 @@ impl Source {
             self.manifests.iter().map(row).collect(),
             &[0, 1, 2, 3],
         );
-        text.line("Records from each end on were not uploaded. New records get those offsets.");
+        text.line("Records from each end on are not recovered. New records get those offsets.");
         if let lost @ 1.. = self.manifests.iter().map(known_lost).sum::<u64>() {
             text.line(&format!("The old cluster had at least {} beyond those ends.", plural(lost, "record")));
         }
@@ -264,7 +282,7 @@ fn bytes(manifest: &Manifest) -> u64 {
     manifest.extents.iter().map(|extent| extent.bytes).sum()
 }
 
-/// The records that existed when the manifest was written, and were not uploaded.
+/// The records that existed when the manifest was written, and are not recovered.
 fn known_lost(manifest: &Manifest) -> u64 {
     manifest.high_watermark.saturating_sub(manifest.end)
 }

@@ -45,12 +45,13 @@ fn an_outage_is_harmless_and_damage_is_never_skipped() {
     std::fs::rename(&away, &store).expect("renames");
     wait_for_upload(&cluster, 200, 120);
     assert_eq!(total(&cluster, "quorate_object_store_damaged_total"), 0.0, "an outage is not damage");
+    let objects = files(&store, "/segments/").len() as f64;
     damage_is_a_typed_error_and_an_alarm(&cluster, &store);
 
     let requests = || total(&cluster, "quorate_object_store_requests_total{operation=\"read\"}");
     let before = requests();
     assert_reads(&cluster, "--from 0", 0..200);
-    let (ranges, objects) = (requests() - before, files(&store, "/segments/").len() as f64);
+    let ranges = requests() - before;
     assert!((1.0..=2.0 * objects + 7.0).contains(&ranges), "{ranges} requests for 12.5 MiB in {objects} objects");
     assert!(total(&cluster, "quorate_catch_up_read_ahead_bytes_total") > 0.0);
 }
@@ -70,7 +71,12 @@ fn damage_is_a_typed_error_and_an_alarm(cluster: &Cluster, store: &Path) {
         assert!(code == 12 && verified["partitions"][0]["differences"][0]["to_offset"] == 100, "{verified}");
         let (_, recovery) = failure(cluster, &format!("topic recover ledger --as copy --from {}", url(store)));
         assert_eq!(recovery["error"]["reason"], "CORRUPT");
+        assert!(recovery.to_string().contains("--offsets 0=100.."), "{recovery}");
     }
+    json(cluster, &format!("topic recover ledger --as rest --offsets 0=100.. --from {}", url(store)));
+    let rest =
+        quorate(cluster, &["consume", "rest", "--from", "earliest", "--count", "20", "--format", "%o"]).ok().text();
+    assert!(rest.lines().eq((100..120).map(|offset| offset.to_string())), "{rest}");
     assert!(total(cluster, "quorate_object_store_damaged_total") >= 3.0);
     wait_for(cluster, "a sweep finds the missing object", |partition| partition["tiering"]["error"].is_string());
     assert!(failure(cluster, "cluster health").1.to_string().contains("is missing"));

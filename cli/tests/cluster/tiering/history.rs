@@ -33,6 +33,10 @@ fn a_history_in_the_bucket_is_read_repaired_recovered_and_deleted() {
     until("the bucket has the group's offset", || {
         (quorate_offline(&dry_run).ok().json()["partition"][0]["groups"]["audit"] == 150).then_some(())
     });
+    for (range, low, end) in [("0=..130", 0, 130), ("0=200..", 200, RECORDS), ("0=7..7", 7, 7)] {
+        let part = quorate_offline(&[&dry_run[..], &["--offsets", range]].concat()).ok().json()["partition"][0].take();
+        assert!(part["low_watermark"] == low && part["end_offset"] == end, "{range}: {part}");
+    }
     old.kill_all();
     let old_objects = files(store.path(), "");
     let mut new = with_store(cluster(), store.path(), "");

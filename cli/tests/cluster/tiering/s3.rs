@@ -147,8 +147,9 @@ fn assert_remote_read_is_refused(cluster: &Cluster) {
 #[ignore = "long: starts an S3 server"]
 fn a_wrong_secret_or_bucket_is_reported_and_the_node_serves() {
     let Some(s3) = Seaweed::start() else { return };
+    // SeaweedFS takes a write to a missing bucket for an attempt to create it, which this user may not.
     for (bucket, secret, code) in
-        [("history", "another-secret", "SignatureDoesNotMatch"), ("histroy", SECRET, "NoSuchBucket")]
+        [("history", "another-secret", "SignatureDoesNotMatch"), ("histroy", SECRET, "AccessDenied")]
     {
         let cluster = start(&s3_url(bucket, s3.address()), keys(secret));
         let refused = run(&mut lint(&cluster));

@@ -11,7 +11,9 @@ use quorate_proto::ids::{GroupId, Offset};
 use quorate_proto::internal::{Extent, IndexPoint};
 use quorate_proto::tiering::ObjectName;
 use quorate_proto::time::LogTime;
+use tokio::task::JoinSet;
 
+use super::stopping;
 use crate::storage::{decode_object_index, Block, ObjectRange, BLOCK_BYTES};
 
 /// The node keeps this many pages, and as many indexes. Each takes 20 to 30 KiB.
@@ -37,8 +39,16 @@ impl<T: Send + Sync + 'static> ListCache<T> {
     ) -> SharedRead<Vec<T>> {
         let mut reads = self.reads();
         let known = reads.iter().position(|(known, _)| *known == key).and_then(|at| reads.remove(at));
-        let usable = known.map(|(_, read)| read).filter(|read| read.peek().is_none_or(Result::is_ok));
-        let read = usable.unwrap_or_else(|| read.map(|list| list.map(Arc::new)).boxed().shared());
+        let usable =
+            known.map(|(_, read)| read).filter(|read| read.clone().now_or_never().is_none_or(|list| list.is_ok()));
+        let read = usable.unwrap_or_else(|| {
+            // The read must go on after its fetch has timed out. Its eviction drops the set, which cancels it.
+            let mut task = JoinSet::new();
+            task.spawn(read);
+            async move { task.join_next().await.and_then(Result::ok).ok_or_else(stopping)?.map(Arc::new) }
+                .boxed()
+                .shared()
+        });
         reads.push_front((key, read.clone()));
         reads.truncate(CACHED_OBJECTS);
         read
@@ -116,5 +126,20 @@ impl Objects {
             false => self.metadata.indexes.get((self.group, name), read_index).await?,
         };
         Ok(ObjectRange::find(segment, &points, bytes, is_before))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_read_goes_on_without_its_caller_and_only_a_success_is_kept() {
+        let (cache, key) = (ListCache::<u8>::default(), (GroupId(1), ObjectName::RECOVERY));
+        for result in [Err(stopping()), Ok(vec![1])] {
+            drop(cache.get(key, std::future::ready(result)));
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(cache.get(key, std::future::pending()).await, Ok(Arc::new(vec![1])));
     }
 }
