@@ -117,7 +117,7 @@ impl Partition {
             (self.low_watermark, self.next_offset) = (Offset(manifest.low_watermark), Offset(manifest.end));
             let last = manifest.extents.last();
             self.digest = last.and_then(|last| Digest::from_slice(&last.digest)).unwrap_or_default();
-            self.offsets.recover(&manifest.groups, self.next_offset);
+            self.offsets.recover(&manifest.groups, self.bounds());
             if self.next_offset > Offset::ZERO {
                 // The bucket has no key window and no producers, so their absence must not be taken for "never seen".
                 let newest = LogTime(last.map_or(manifest.written_at_us, |last| last.last_time_us));

@@ -44,7 +44,10 @@ impl Partition {
     #[must_use]
     pub fn key_horizon(&self, now: LogTime) -> KeyHorizon {
         let since = self.keys_evicted_through();
-        KeyHorizon { since, shortened: since > LogTime::ZERO && since.after(KEY_WINDOW) >= self.expiry_time(now) }
+        KeyHorizon {
+            since,
+            shortened: self.keys.has_evicted_own_keys() && since.after(KEY_WINDOW) >= self.expiry_time(now),
+        }
     }
 
     /// The same as a duration. `None` if no key was ever evicted.

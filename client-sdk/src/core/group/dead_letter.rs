@@ -99,6 +99,14 @@ impl DeadLetter {
         }
     }
 
+    /// Whether `record`, from a topic with another ID, equals the original, as it does after a recovery (T5).
+    #[must_use]
+    pub(crate) fn is_copy_of(&self, record: &ConsumerRecord) -> bool {
+        (record.offset, record.timestamp, &record.key) == (self.offset, self.timestamp, &self.key)
+            && record.idempotency_key == self.idempotency_key
+            && (self.truncated || (record.value == self.value && record.headers == self.headers))
+    }
+
     /// The record to publish. `id` is the committed `Nack.dead_letter_id`, so every owner uses the same idempotency
     /// key.
     #[must_use]

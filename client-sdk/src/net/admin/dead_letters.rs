@@ -209,22 +209,39 @@ impl DeadLetterQueue {
         let near = self.reader.take().filter(|(_, next)| *next <= id && id.get() - next.get() <= SKIP_MAX);
         let mut consumer = match near {
             Some((consumer, _)) => consumer,
-            None => {
-                let builder = ConsumerBuilder::new(Arc::clone(&self.admin.context), self.group.dead_letter_topic());
-                builder.partitions([PARTITION]).start_at(StartAt::Offset(id)).build().await?
-            }
+            None => self.consumer(self.group.dead_letter_topic(), PARTITION, id).await?,
         };
+        let record = self.read_to(&mut consumer, id, self.subject(id)).await?;
+        self.reader = Some((consumer, id.next()));
+        Ok(record)
+    }
+
+    async fn consumer(&self, topic: String, partition: PartitionNo, from: Offset) -> Result<Consumer, Refusal> {
+        let builder = ConsumerBuilder::new(Arc::clone(&self.admin.context), topic);
+        builder.partitions([partition]).start_at(StartAt::Offset(from)).build().await
+    }
+
+    /// Skips to the record at `offset`, and returns it.
+    async fn read_to(
+        &self,
+        consumer: &mut Consumer,
+        offset: Offset,
+        subject: String,
+    ) -> Result<ConsumerRecord, Refusal> {
         let timeout = self.admin.call_timeout;
         while let Ok(Some(record)) = tokio::time::timeout(timeout, consumer.next()).await {
             let record = record?;
-            if record.offset == id {
-                self.reader = Some((consumer, id.next()));
+            if record.offset == offset {
                 return Ok(record.detached());
             }
         }
         Err(consumer.outages().pop().map(|outage| outage.cause).unwrap_or_else(|| {
-            let what = format!("the dead letter could not be read within {timeout:?}");
-            Refusal::new(Reason::Deadline, what, self.subject(id), "try again")
+            Refusal::new(
+                Reason::Deadline,
+                format!("the record could not be read within {timeout:?}"),
+                subject,
+                "try again",
+            )
         }))
     }
 
@@ -261,7 +278,7 @@ impl DeadLetterQueue {
             Err(cause) => return Ok(Retried::No(cause)),
         };
         if let Err(cause) = self.requeue(&letter).await {
-            if cause.reason != Reason::OffsetOutOfRange {
+            if !matches!(cause.reason, Reason::OffsetOutOfRange | Reason::StaleIncarnation) {
                 blocked.insert((letter.topic_id, letter.partition));
             }
             return Ok(Retried::No(cause));
@@ -276,7 +293,12 @@ impl DeadLetterQueue {
     }
 
     async fn requeue(&self, letter: &DeadLetter) -> Result<(), Refusal> {
-        let routes = self.admin.topic_routes(&letter.topic, letter.topic_id).await?;
+        let routes = match self.admin.topic_routes(&letter.topic, letter.topic_id).await {
+            Err(stale) if stale.reason == Reason::StaleIncarnation => {
+                self.recovered_topic(letter).await?.ok_or(stale)?
+            }
+            routes => routes?,
+        };
         let mut leader = self.admin.leader_client(&routes, letter.partition)?;
         let (group, cluster_id) = (self.group.to_string(), leader.cluster_id());
         let request = v1::RequeueRequest { partition: None, group, offset: letter.offset.get(), cluster_id };
@@ -285,6 +307,21 @@ impl DeadLetterQueue {
             async move { offsets(channel).requeue(request).await }
         });
         call.await.map(drop).map_err(write_refusal)
+    }
+
+    /// The topic that now has the original's name, if it holds the original record.
+    async fn recovered_topic(&self, letter: &DeadLetter) -> Result<Option<Arc<TopicRoutes>>, Refusal> {
+        let topic = self.admin.describe_topic(&letter.topic).await?;
+        let partition = topic.partition.iter().find(|partition| partition.partition == letter.partition.get());
+        let uploaded = partition.and_then(|partition| Some(partition.tiering.as_ref()?.remote_end));
+        if uploaded <= Some(letter.offset.get()) {
+            return Ok(None);
+        }
+        let routes =
+            self.admin.topic_routes(&topic.name, TopicId::from_slice(&topic.topic_id).unwrap_or_default()).await?;
+        let mut consumer = self.consumer(topic.name, letter.partition, letter.offset).await?;
+        let record = self.read_to(&mut consumer, letter.offset, letter.topic.clone()).await?;
+        Ok(letter.is_copy_of(&record).then_some(routes))
     }
 
     /// Acknowledges these dead letters in the progress of the dead-letter cursor.

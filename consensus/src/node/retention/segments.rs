@@ -67,8 +67,10 @@ impl SegmentSurvey {
         // If an upload has finished since the request, its bytes would count twice, and too much would be deleted.
         let not_uploaded = self.not_uploaded.filter(|_| remote.end() == Some(self.upload_start));
         self.bytes = remote.bytes().saturating_add(not_uploaded.map_or(0, |(_, bytes)| bytes));
-        let segments = remote.extents().iter().take_while(|extent| !extent.is_page());
-        self.closed = segments
+        // A page that cannot be unfolded still expires as a whole.
+        self.closed = remote
+            .extents()
+            .iter()
             .map(|one| ClosedSegment { end: Offset(one.end), bytes: one.bytes, newest: LogTime(one.last_time_us) })
             .collect();
         self

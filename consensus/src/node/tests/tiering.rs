@@ -152,6 +152,28 @@ fn an_expired_object_is_deleted_only_after_a_manifest_without_it() {
 }
 
 #[test]
+fn a_lost_page_expires_and_its_segments_are_swept() {
+    let retention = Retention { bytes: Some(1_000), ..Retention::default() };
+    let mut cluster =
+        Cluster::hosting(&NodeLimits::default(), |id| Assignment { recovered: true, retention, ..assignment(id) });
+    cluster.elect(1);
+    let page = |base| Extent { base, end: base + 10, bytes: 1_000, page_segments: 2, ..Extent::default() };
+    let manifest = Manifest { end: 20, extents: vec![page(0), page(10)], ..Manifest::default() };
+    let (id, _) = take_job(&mut cluster, 1);
+    finish(&mut cluster, 1, id, Ok(Some(Change::Recover(manifest))));
+    take_over(&mut cluster, 1);
+    let (id, TieringJob::Unfold(_)) = take_job(&mut cluster, 1) else { panic!("the first page is unfolded") };
+    finish(&mut cluster, 1, id, Err("missing".into()));
+    survey(&mut cluster, 0);
+    assert_eq!(write_manifest(&mut cluster, 1).low_watermark, 10);
+    let (id, _) = take_job(&mut cluster, 1);
+    finish(&mut cluster, 1, id, Ok(None));
+    let (_, TieringJob::Sweep(sweep)) = take_job(&mut cluster, 1) else { panic!("a sweep is due") };
+    let is_garbage = |base| sweep.is_garbage(ObjectName::Segment(Offset(base), JobId::default()), |_| true);
+    assert_eq!([5, 15].map(is_garbage), [true, false]);
+}
+
+#[test]
 fn a_recovered_partition_refuses_clients_until_its_history_is_loaded() {
     let mut cluster = Cluster::hosting(&NodeLimits::default(), |id| Assignment { recovered: true, ..assignment(id) });
     cluster.nodes.get_mut(&2).unwrap().auto_checkpoint = false;

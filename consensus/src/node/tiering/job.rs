@@ -26,7 +26,7 @@ pub enum TieringJob {
     Unfold(Extent),
     /// Delete these objects.
     Delete(Vec<ObjectName>),
-    /// List the partition's objects and delete the garbage. Fail if an object of the remote log is missing.
+    /// List the partition's objects and delete the garbage. Fail if a needed object is missing and cannot be rebuilt.
     Sweep(Sweep),
 }
 
@@ -50,6 +50,7 @@ impl Sweep {
             ObjectName::Segment(base, _) | ObjectName::Page(base, _) => {
                 let extents = self.log.extents();
                 let holder = extents.get(extents.partition_point(|extent| extent.end <= base.get()));
+                let holder = holder.filter(|extent| extent.base <= base.get());
                 holder.is_some_and(|extent| extent.name() == name || (extent.is_page() && in_page(extent)))
             }
         };

@@ -116,7 +116,8 @@ impl Tiering {
         }
         self.survey = survey.clone();
         let (retention, remote) = (local.assignment().retention, local.state_machine().remote());
-        if !retention.tiered || handing_off || local.serving_term(ctx.now).is_none() {
+        let is_sweeping = self.leadership.as_ref().is_some_and(|leader| leader.planner.is_sweeping());
+        if !retention.tiered || is_sweeping || handing_off || local.serving_term(ctx.now).is_none() {
             return;
         }
         let mut start = trim_point(retention.local(), survey, local.log_time(ctx.now));

@@ -156,6 +156,10 @@ impl Planner {
                 if let Some((old, new)) = old.zip(self.written.as_ref()) {
                     self.obsolete.extend(dropped(&old.log, &new.log).chain([old.name]));
                     self.obsolete.truncate(OBSOLETE_MAX);
+                    // Only a sweep finds the segments of a page that has expired as a whole.
+                    if old.log.extents().iter().any(|extent| extent.is_page() && extent.end <= new.topic.0.get()) {
+                        self.next_sweep = now;
+                    }
                 }
             }
             Kind::Delete => self.obsolete.clear(),
@@ -172,10 +176,16 @@ impl Planner {
         self.failures.insert(kind, (if is_urgent { now + limits.retry_delay } else { housekeeping_at }, error));
         // The job may have left an object behind.
         self.next_sweep = self.next_sweep.min(housekeeping_at);
-        if let Some(written) = self.written.as_mut().filter(|_| kind == Kind::Upload) {
+        if let Some(written) = self.written.as_mut().filter(|_| matches!(kind, Kind::Upload | Kind::Sweep)) {
             // During an outage, retry with a manifest instead of reading a whole segment each time.
+            // A sweep may have failed because the manifest is gone.
             written.outdated = true;
         }
+    }
+
+    /// Whether a sweep is running. It may need the local segments to upload a missing object again.
+    pub(super) fn is_sweeping(&self) -> bool {
+        self.running == Some(Kind::Sweep)
     }
 
     /// The error of a job that has failed and is still needed.

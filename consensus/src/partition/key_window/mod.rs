@@ -354,6 +354,11 @@ impl KeyWindow {
         })
     }
 
+    /// Whether a key has left this window. The keys from before a recovery were never in it (T5).
+    pub(super) fn has_evicted_own_keys(&self) -> bool {
+        self.first > 0
+    }
+
     pub(super) fn evicted_through(&self) -> LogTime {
         self.evicted_through
     }

@@ -89,8 +89,10 @@ impl GroupState {
     }
 
     /// Starts at a recovered offset, unless a reset has set one already.
-    pub(super) fn recover(&mut self, offset: Offset) {
-        self.progress = Progress::at(self.progress.offset().or(Some(offset)));
+    pub(super) fn recover(&mut self, progress: Progress) {
+        if self.progress.offset().is_none() {
+            self.progress = progress;
+        }
     }
 
     pub(super) fn progress(&self) -> &Progress {

@@ -261,16 +261,14 @@ impl OffsetStore {
     /// The committed offset of each group that has one, ordered by name.
     #[must_use]
     pub fn committed(&self) -> Vec<CommittedOffset> {
-        let offsets = self.groups.iter().filter_map(|(name, group)| Some((name, group.progress().offset()?)));
-        offsets.map(|(name, offset)| CommittedOffset { group: name.to_string(), offset: offset.get() }).collect()
+        self.groups.iter().filter_map(|(name, group)| group.progress().to_committed(name.to_string())).collect()
     }
 
-    /// Adopts the offsets of a recovered partition. Offsets from `end` on will be given to new records, so a group that
-    /// was further continues at `end`.
-    pub(super) fn recover(&mut self, offsets: &[CommittedOffset], end: Offset) {
-        for CommittedOffset { group, offset } in offsets {
-            if let Ok(name) = GroupName::parse_or_cursor(group) {
-                self.groups.entry(name).or_default().recover(Offset(*offset).min(end));
+    /// Adopts the offsets of a recovered partition.
+    pub(super) fn recover(&mut self, offsets: &[CommittedOffset], log: LogBounds) {
+        for committed in offsets {
+            if let Ok(name) = GroupName::parse_or_cursor(&committed.group) {
+                self.groups.entry(name).or_default().recover(progress::Progress::from_committed(committed, log));
             }
         }
     }

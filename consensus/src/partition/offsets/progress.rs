@@ -11,9 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use quorate_proto::groups::{
-    OffsetSet, ACKED_RANGES_MAX, DELIVERED_RANGES_MAX, FAILURES_MAX, REQUEUED_MAX, RETRIES_MAX,
+    GroupName, OffsetSet, ACKED_RANGES_MAX, DELIVERED_RANGES_MAX, FAILURES_MAX, REQUEUED_MAX, RETRIES_MAX,
 };
 use quorate_proto::ids::Offset;
+use quorate_proto::internal::CommittedOffset;
 use quorate_proto::v1::{self, RecordState, TraceEventKind};
 use rangemap::RangeMap;
 
@@ -270,6 +271,28 @@ impl Progress {
             low_watermark: log.low.get(),
             high_watermark: log.high.get(),
         }
+    }
+
+    /// The part that a manifest holds (T5). Records that a consumer has acknowledged out of order are delivered again.
+    pub(super) fn to_committed(&self, group: String) -> Option<CommittedOffset> {
+        let settled = if group == GroupName::DEAD_LETTER_CURSOR { self.acked.to_wire() } else { Vec::new() };
+        let requeued = self.requeued.iter().map(|offset| offset.get()).collect();
+        Some(CommittedOffset { group, offset: self.offset?.get(), settled, requeued })
+    }
+
+    /// The progress in a recovered log. The offsets beyond its end will be given to new records, so they are cut off.
+    pub(super) fn from_committed(committed: &CommittedOffset, log: LogBounds) -> Self {
+        let mut acked = OffsetSet::from_wire(&committed.settled);
+        acked.remove_range(log.high..Offset(u64::MAX));
+        let mut progress = Self { acked, ..Self::default() };
+        progress.advance_to(Offset(committed.offset).min(log.high));
+        for offset in
+            committed.requeued.iter().copied().map(Offset).filter(|offset| (log.low..log.high).contains(offset))
+        {
+            // The old cluster had the same limit.
+            let _ = progress.requeue(offset);
+        }
+        progress
     }
 
     pub(super) fn to_wire(&self) -> v1::Progress {

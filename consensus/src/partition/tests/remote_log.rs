@@ -39,7 +39,7 @@ fn uploaded() -> Partition {
 }
 
 fn committed(offsets: [(&str, u64); 2]) -> Vec<CommittedOffset> {
-    offsets.map(|(group, offset)| CommittedOffset { group: group.to_owned(), offset }).to_vec()
+    offsets.map(|(group, offset)| CommittedOffset { group: group.to_owned(), offset, ..Default::default() }).to_vec()
 }
 
 fn manifest() -> Manifest {
@@ -110,10 +110,23 @@ fn a_recovered_partition_continues_the_offsets_the_digest_and_the_groups() {
 }
 
 #[test]
+fn settled_dead_letters_and_requeued_records_are_recovered_up_to_the_end() {
+    let groups = |acked_end, requeued| {
+        let settled = vec![quorate_proto::v1::OffsetRange { start: 20, end: acked_end }];
+        let cursor = quorate_proto::groups::GroupName::DEAD_LETTER_CURSOR.to_owned();
+        vec![CommittedOffset { group: cursor, offset: 17, settled, requeued }]
+    };
+    let mut state = partition();
+    change(&mut state, Change::Recover(Manifest { groups: groups(40, vec![3, 16, 35]), ..manifest() }));
+    assert_eq!(restored(&state).offsets().committed(), groups(30, vec![16]));
+}
+
+#[test]
 fn a_key_from_before_the_recovery_counts_as_evicted() {
     let mut state = partition();
     change(&mut state, Change::Recover(manifest()));
     for state in [restored(&state), state] {
+        assert!(!state.key_horizon(LogTime(T0 + HOUR)).shortened, "the window is not too small");
         for (created_at, expected) in
             [(0, KeyStatus::Evicted), (T0, KeyStatus::Evicted), (T0 + HOUR, KeyStatus::Unseen)]
         {
