@@ -80,6 +80,7 @@ fn s3(url: &Url) -> Result<AmazonS3Builder, String> {
             matches!(at.scheme(), "http" | "https")
                 && at.domain().is_none_or(is_name)
                 && at.username().is_empty()
+                && at.password().is_none()
                 && at.query().is_none()
         };
         let endpoint =

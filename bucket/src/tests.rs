@@ -21,6 +21,7 @@ fn a_wrong_url_is_explained_without_repeating_its_secrets() {
         ("s3://archive?secret_access_key=hunter2", "unknown parameter"),
         ("s3://localhost:9000/archive", "?endpoint="),
         ("s3://archive?endpoint=localhost:9000", "http[s]://"),
+        ("s3://archive?endpoint=http://:hunter2@localhost", "http[s]://"),
         ("s3://archive?region=eu west", "letters"),
         ("s3://archive?server_side_encryption=rot13", "rot13"),
     ] {

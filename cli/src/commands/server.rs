@@ -10,6 +10,9 @@ use quorate_server::{run_node, run_supervisor, ChildCommand, ServerConfig, Serve
 use crate::support::error::{print_stderr, CliError};
 use crate::support::process_config::{config_error, flags, layers, ProcessArgs};
 
+/// Shown instead of an invalid `object_store_url`, which may contain a secret.
+pub const INVALID_URL: &str = "(invalid)";
+
 /// Keys that have no default.
 pub const OPTIONAL: &[&str] = &[
     "tls.cert_file",
@@ -75,6 +78,11 @@ pub fn effective(file: Option<&Path>, flags: &[(String, String)]) -> Result<Load
     let mut loaded: LoadedConfig<ServerConfig> = load_layers(&layers(file, flags, OPTIONAL).with_process_env())?;
     loaded.value.memory().complete(&mut loaded.settings);
     loaded.value.threads().complete(&mut loaded.settings);
+    if loaded.value.object_store_url.as_ref().is_some_and(|url| quorate_bucket::Bucket::open(url).is_err()) {
+        for setting in loaded.settings.iter_mut().filter(|setting| setting.key == "object_store_url") {
+            setting.value = Some(format!("\"{INVALID_URL}\""));
+        }
+    }
     Ok(loaded)
 }
 

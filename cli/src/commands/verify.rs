@@ -209,7 +209,9 @@ fn show_remote(comparisons: &[Comparison], output: &Output) {
     output.table(&["partition", "remote offsets", "size", "result"], rows.collect(), &[2]);
     for comparison in comparisons {
         for found in &comparison.differences {
-            output.item(&format!("{}, offsets {}: {}", name(comparison), range(found.from, found.to), found.what));
+            // A fault of the manifest has no offsets.
+            let offsets = (found.from < found.to).then(|| format!(", offsets {}", range(found.from, found.to)));
+            output.item(&format!("{}{}: {}", name(comparison), offsets.unwrap_or_default(), found.what));
         }
         for why in comparison.results.iter().filter_map(|result| result.scan.as_ref().err()) {
             output.item(&format!("{}: {why}", name(comparison)));

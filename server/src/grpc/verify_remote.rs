@@ -19,6 +19,8 @@ use crate::tiering::raise_damage_alarm;
 
 /// The call is aborted if the client reads no message for this long.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+/// A manifest follows its upload, so it counts as outdated only after this time.
+const MANIFEST_DELAY: Duration = Duration::from_secs(5);
 
 /// One verification, on the leader.
 pub(super) struct RemoteVerification {
@@ -79,13 +81,25 @@ impl RemoteVerification {
         Ok(())
     }
 
-    /// A recovery needs a readable manifest.
+    /// A recovery needs a readable manifest that reaches `end`, even if the partition is empty.
     async fn verify_manifest(&mut self, end: u64) -> Result<(), Status> {
-        let everything = Extent { base: self.view.view().low_watermark.get(), end, ..Extent::default() };
-        match self.folder.newest_manifest().await {
-            Ok(Some(_)) => Ok(()),
-            Ok(None) => self.on_failure(&everything, &BucketError::Missing("manifests/*".to_owned())),
-            Err(error) => self.on_failure(&everything, &error),
+        let deadline = Instant::now() + MANIFEST_DELAY;
+        loop {
+            let found = self.folder.newest_manifest().await;
+            self.broker.check_serving(&self.view).map_err(status)?;
+            let what = match found {
+                Ok(Some(manifest)) if manifest.end >= end => return Ok(()),
+                Ok(Some(manifest)) => format!("the newest manifest ends at offset {}, not at {end}", manifest.end),
+                Ok(None) => "the partition has no manifest".to_owned(),
+                Err(error) if error.is_damage() => error.to_string(),
+                Err(error) => return Err(status(store_unavailable(&self.view, &error))),
+            };
+            if Instant::now() >= deadline {
+                let message = format!("{what}; a recovery needs it, so hand the leader off to write a new one");
+                self.next.faults.push(ReplicaFault { from_offset: end, to_offset: end, message });
+                return Ok(());
+            }
+            tokio::time::sleep(MANIFEST_DELAY / 10).await;
         }
     }
 

@@ -38,8 +38,40 @@ pub fn pack_object(
     files: &FlushedFiles,
     from: Offset,
     job: JobId,
-    mut on_read: impl FnMut(u64),
+    on_read: impl FnMut(u64),
 ) -> Result<(Extent, Bytes), StorageError> {
+    let mut object = ObjectBuilder::new(job);
+    add_entries(&mut object, files, from..files.next, on_read)?;
+    Ok(object.finish())
+}
+
+/// Builds an uploaded object again, from the segments of any replica. `None` if the result is not the same object.
+///
+/// # Errors
+/// As [`pack_object`].
+pub fn repack_object(
+    files: &FlushedFiles,
+    extent: &Extent,
+    mut on_read: impl FnMut(u64),
+) -> Result<Option<Bytes>, StorageError> {
+    let mut object = ObjectBuilder::new(extent.name().job());
+    let later =
+        files.segments.iter().map(|segment| segment.id).filter(|base| extent.base < *base && *base < extent.end);
+    for from in [extent.base].into_iter().chain(later) {
+        add_entries(&mut object, files, Offset(from)..Offset(extent.end), &mut on_read)?;
+    }
+    let (built, data) = object.finish();
+    Ok((built == *extent).then_some(data))
+}
+
+/// Verifies the segment that holds the first of the `offsets`, and adds its entries within them.
+fn add_entries(
+    object: &mut ObjectBuilder,
+    files: &FlushedFiles,
+    offsets: Range<Offset>,
+    mut on_read: impl FnMut(u64),
+) -> Result<(), StorageError> {
+    let from = offsets.start;
     let (earlier, later) = files.segments.split_at(files.segments.partition_point(|segment| segment.id <= from.get()));
     let (end, end_digest) =
         later.first().map_or((files.next.get(), files.digest), |next| (next.id, next.start_digest()));
@@ -53,7 +85,8 @@ pub fn pack_object(
     let mut position = reader.seek(SeekFrom::Start(FIRST_ENTRY)).map_err(StorageError::unreadable(&path, 0))?;
 
     let mut chain = DigestChain { offset: stored.id, digest: stored.start_digest().unwrap_or_default() };
-    let (mut object, mut entry) = (ObjectBuilder::new(job, stored.length.min(OBJECT_BYTES_MAX)), Vec::new());
+    object.data.reserve_exact((stored.length.min(OBJECT_BYTES_MAX) + BLOCK_BYTES) as usize);
+    let mut entry = Vec::new();
     while position < stored.length {
         let corrupt = |what| StorageError::corrupt(&path, position, what);
         entry.resize(HEADER_LEN, 0);
@@ -63,7 +96,8 @@ pub fn pack_object(
         reader.read_exact(&mut entry[HEADER_LEN..]).map_err(StorageError::unreadable(&path, position))?;
         let before = chain.digest;
         chain.add(&header, &entry[HEADER_LEN..]).map_err(corrupt)?;
-        if header.end > header.base.max(from.get()) && object.extent.bytes < OBJECT_BYTES_MAX {
+        let is_wanted = header.end > header.base.max(from.get()) && header.base < offsets.end.get();
+        if is_wanted && object.extent.bytes < OBJECT_BYTES_MAX {
             object.push(&header, &entry, before..chain.digest);
         }
         position += entry.len() as u64;
@@ -72,7 +106,7 @@ pub fn pack_object(
     if chain.offset != end || end_digest.is_some_and(|digest| digest != chain.digest) {
         return Err(StorageError::corrupt(&path, 0, "the stored records differ from those that were applied"));
     }
-    Ok(object.finish())
+    Ok(())
 }
 
 struct ObjectBuilder {
@@ -83,9 +117,8 @@ struct ObjectBuilder {
 }
 
 impl ObjectBuilder {
-    fn new(job: JobId, expected_bytes: u64) -> Self {
-        let mut data = Vec::with_capacity((expected_bytes + BLOCK_BYTES) as usize);
-        data.extend_from_slice(&file::header(FileKind::Segment));
+    fn new(job: JobId) -> Self {
+        let data = file::header(FileKind::Segment).to_vec();
         let extent = Extent { term: job.term.get(), sequence: job.sequence, bytes: FIRST_ENTRY, ..Extent::default() };
         Self { data, extent, index: ObjectIndex::default(), digest: Digest::default() }
     }

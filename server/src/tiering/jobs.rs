@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_bucket::{BucketError, PartitionFolder};
-use quorate_consensus::node::tiering::{JobResult, TieringJob};
+use quorate_consensus::node::tiering::{JobResult, Sweep, TieringJob};
 use quorate_host::copy_throttle::CopyThrottle;
 use quorate_proto::control::Role;
 use quorate_proto::ids::Offset;
@@ -14,9 +14,9 @@ use quorate_proto::tiering::{JobId, ObjectName};
 use tokio::sync::Semaphore;
 
 use super::store::{raise_damage_alarm, raise_outage_alarm, ObjectStore};
-use super::sweep::sweep;
+use super::sweep::Listing;
 use crate::read::partition_view::PartitionView;
-use crate::storage::{pack_object, StorageError, StorageHandle};
+use crate::storage::{pack_object, repack_object, FlushedFiles, StorageError, StorageHandle};
 
 /// Jobs other than uploads that run at the same time.
 const CONCURRENT_JOBS: usize = 16;
@@ -91,7 +91,7 @@ impl JobRunner {
                 return folder.write_manifest(ObjectName::Manifest(id), &manifest).await.map(|()| None)
             }
             TieringJob::Delete(names) => return folder.delete(&names).await.map(|()| None),
-            TieringJob::Sweep(keep) => return sweep(folder, &keep).await.map(|()| None),
+            TieringJob::Sweep(keep) => return self.sweep(view, folder, id, &keep).await.map(|()| None),
         }))
     }
 
@@ -103,22 +103,7 @@ impl JobRunner {
         id: JobId,
         from: Offset,
     ) -> Result<Option<Extent>, BucketError> {
-        let pack = async {
-            let (files, throttle) = (self.storage.flush(view.storage_id).await?, Arc::clone(&self.throttle));
-            let packing = tokio::task::spawn_blocking(move || {
-                let mut unpaid = 0;
-                let packed = pack_object(&files, from, id, |bytes| {
-                    unpaid += bytes;
-                    if unpaid >= THROTTLE_STEP_BYTES {
-                        std::thread::sleep(throttle.reserve(std::mem::take(&mut unpaid)));
-                    }
-                });
-                std::thread::sleep(throttle.reserve(unpaid));
-                packed
-            });
-            packing.await.unwrap_or(Err(StorageError::Stopped))
-        };
-        match pack.await {
+        match self.read_segments(view, move |files, on_read| pack_object(files, from, id, on_read)).await {
             Ok((extent, data)) => folder.create(extent.name(), data).await.map(|()| Some(extent)),
             Err(_) if from < view.view().low_watermark => Ok(None),
             Err(error) => {
@@ -129,6 +114,54 @@ impl JobRunner {
                 Err(BucketError::Unavailable(format!("cannot read the segment to upload: {error}")))
             }
         }
+    }
+
+    /// Uploads the missing objects whose records are still local, and deletes the garbage (protocol T4).
+    async fn sweep(
+        &self,
+        view: &PartitionView,
+        folder: &PartitionFolder,
+        id: JobId,
+        keep: &Sweep,
+    ) -> Result<(), BucketError> {
+        let mut listing = Listing::read(folder, keep).await?;
+        for segment in listing.restorable() {
+            let (_permit, wanted) = (self.uploads.acquire().await, segment.clone());
+            if !still_leads(view, id) {
+                break;
+            }
+            // After a failure the object stays missing, which fails the sweep.
+            if let Ok(Some(data)) =
+                self.read_segments(view, move |files, on_read| repack_object(files, &wanted, on_read)).await
+            {
+                raise_damage_alarm(&view.subject(), &folder.missing(segment.name()));
+                folder.create(segment.name(), data).await?;
+                tracing::warn!(partition = %view.subject(), object = %segment.name(), "uploaded a missing object again");
+                listing.on_restored(&segment);
+            }
+        }
+        listing.delete_garbage().await
+    }
+
+    /// Runs `read` on a blocking thread. Its second argument takes the bytes read, and waits for the rate limit.
+    async fn read_segments<T: Send + 'static>(
+        &self,
+        view: &PartitionView,
+        read: impl FnOnce(&FlushedFiles, &mut dyn FnMut(u64)) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T, StorageError> {
+        let (files, throttle) = (self.storage.flush(view.storage_id).await?, Arc::clone(&self.throttle));
+        let reading = tokio::task::spawn_blocking(move || {
+            let mut unpaid = 0;
+            let result = read(&files, &mut |bytes| {
+                unpaid += bytes;
+                if unpaid >= THROTTLE_STEP_BYTES {
+                    std::thread::sleep(throttle.reserve(std::mem::take(&mut unpaid)));
+                }
+            });
+            std::thread::sleep(throttle.reserve(unpaid));
+            result
+        });
+        reading.await.unwrap_or(Err(StorageError::Stopped))
     }
 
     /// Raises the alarm for a failed job, and returns its text for the leader's report.

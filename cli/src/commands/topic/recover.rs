@@ -63,6 +63,7 @@ impl From<RecoveryError> for CliError {
     fn from(error: RecoveryError) -> Self {
         let Some((partition, offsets)) = error.damage else { return error.cause.into() };
         let other_way = match offsets {
+            Some(lost) if lost.start == 0 => format!("recover the records after it with `--offsets {partition}={}..`", lost.end),
             Some(lost) => format!(
                 "recover the records before it with `--offsets {partition}=..{}`, or those after it with `--offsets {partition}={}..`",
                 lost.start, lost.end

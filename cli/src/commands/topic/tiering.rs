@@ -7,6 +7,7 @@ use quorate_client::{Admin, LogTime, Retention};
 use quorate_proto::v1::{PartitionDescription, TopicDescription};
 use serde_json::{json, Value};
 
+use crate::commands::server::INVALID_URL;
 use crate::support::error::CliError;
 use crate::support::output::{number_ranges, Output};
 use crate::support::units::format_size;
@@ -25,8 +26,8 @@ pub async fn object_store_url(admin: &Admin) -> Result<Option<String>, CliError>
     for (node, config) in nodes.iter().zip(join_all(nodes.iter().map(|node| admin.describe_config(node))).await) {
         let Ok(config) = config else { continue };
         let url = config.into_iter().find(|value| value.key == "object_store_url").and_then(|value| value.value);
-        urls.push(url.ok_or_else(|| {
-            CliError::usage(format!("{} has no object store; nothing was changed", node.name))
+        urls.push(url.filter(|url| url != INVALID_URL).ok_or_else(|| {
+            CliError::usage(format!("{} has no valid object store; nothing was changed", node.name))
                 .with_hint("Set `object_store_url` on every data node, or use `quorate dev --object-store URL`.")
         })?);
     }

@@ -78,9 +78,54 @@ fn damage_is_a_typed_error_and_an_alarm(cluster: &Cluster, store: &Path) {
         quorate(cluster, &["consume", "rest", "--from", "earliest", "--count", "20", "--format", "%o"]).ok().text();
     assert!(rest.lines().eq((100..120).map(|offset| offset.to_string())), "{rest}");
     assert!(total(cluster, "quorate_object_store_damaged_total") >= 3.0);
-    wait_for(cluster, "a sweep finds the missing object", |partition| partition["tiering"]["error"].is_string());
-    assert!(failure(cluster, "cluster health").1.to_string().contains("is missing"));
+    // The sweep may have seen the object while it was truncated.
+    until("a sweep reports the object", || {
+        quorate(cluster, &["cluster", "health", "--output", "json"]).text().contains(&url(object)).then_some(())
+    });
     std::fs::write(object, intact).expect("writable");
+}
+
+#[test]
+fn a_lost_manifest_is_reported_and_a_sweep_restores_what_is_still_local() {
+    let store = tempfile::tempdir().expect("a folder");
+    let cluster = with_store(cluster(), store.path(), "object_store_sweep_interval_s = 3600");
+    let only_manifest = || {
+        until("one manifest", || {
+            <[_; 1]>::try_from(files(store.path(), "/manifests/"))
+                .ok()
+                .map(|[path]| path)
+                .filter(|path| !path.to_string_lossy().contains('#'))
+        })
+    };
+    json(&cluster, "topic create ledger --tiered");
+    let outdated = until("the first manifest", || std::fs::read(only_manifest()).ok());
+    publish(&cluster, 0..3);
+    wait_for_upload(&cluster, 3, 0);
+    json(&cluster, "verify ledger --remote");
+    // A new leader would write a new manifest.
+    until("the outdated manifest is reported", || {
+        std::fs::write(only_manifest(), &outdated).expect("writable");
+        let verified = quorate(&cluster, &["verify", TOPIC, "--remote", "--output", "json"]);
+        (verified.code() == 12 && verified.text().contains("ends at offset 0")).then_some(())
+    });
+
+    files(store.path(), "").iter().for_each(|path| std::fs::remove_file(path).expect("a file"));
+    let follower =
+        if json(&cluster, "partition describe ledger/0")["leader"] == "node-1" { "node-2" } else { "node-1" };
+    until("a handoff", || {
+        (quorate(&cluster, &["leader", "handoff", "ledger/0", "--to", follower]).code() == 0).then_some(())
+    });
+    until("the sweep's alarm", || (total(&cluster, "quorate_object_store_damaged_total") > 0.0).then_some(()));
+    until("the bucket is intact", || (quorate(&cluster, &["verify", TOPIC, "--remote"]).code() == 0).then_some(()));
+}
+
+#[test]
+fn a_secret_in_the_url_is_never_shown() {
+    let cluster = with_store(cluster(), Path::new("/archive?secret_access_key=hunter2"), "");
+    let log = std::fs::read_to_string(cluster.files().log("node-1")).expect("a log");
+    let shown = json(&cluster, "config get object_store_url").to_string();
+    assert!(shown.contains("(invalid)") && !(shown + &log).contains("hunter2"));
+    assert_eq!(failure(&cluster, "topic create ledger --tiered").0, 2);
 }
 
 #[test]
@@ -92,7 +137,7 @@ fn a_disk_that_fills_during_an_outage_refuses_publishes_and_is_freed_afterwards(
     let folder = tempfile::tempdir().expect("a folder");
     let store = folder.path().join("store");
     let cluster = with_store(crate::disk_faults::on_small_disks(), &store, "segment_bytes = 8388608");
-    json(&cluster, "topic create ledger --tiered --local-retention-bytes 1MiB");
+    json(&cluster, "topic create ledger --tiered --local-retention-bytes 1MiB --keys 10000");
     publish(&cluster, 0..64);
     let rows = quorate(&cluster, &["consume", TOPIC, "--until", "end"]).ok().stdout;
     let produce = || pipe(cluster.command().args(["produce", TOPIC, "--timeout", "10s"]), &rows);

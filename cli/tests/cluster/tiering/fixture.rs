@@ -17,8 +17,8 @@ pub const RECORD_BYTES: usize = 64 << 10;
 /// Restarts the cluster with this store, short intervals, and these further settings for its data nodes.
 pub fn with_store(mut cluster: Cluster, store: &Path, settings: &str) -> Cluster {
     let url = url(store);
-    let node =
-        format!("object_store_url = \"{url}\"\nupload_interval_s = 1\nobject_store_sweep_interval_s = 2\n{settings}");
+    let sweeps = if settings.contains("sweep_interval") { "" } else { "object_store_sweep_interval_s = 2" };
+    let node = format!("object_store_url = \"{url}\"\nupload_interval_s = 1\n{sweeps}\n{settings}");
     cluster.kill_all();
     for id in 1..=NODES {
         for (name, lines) in [("node", node.as_str()), ("observer", "deleted_topic_retention_s = 1")] {

@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use quorate_chaos::cluster::Cluster;
+use quorate_client::StartAt;
 
 use super::fixture::*;
-use crate::common::{cluster, quorate, quorate_offline, until};
+use crate::common::{cluster, quorate, quorate_offline, runtime, until};
 
 /// One object each, which is enough for a page. It lists the offsets 128 to 255.
 const RECORDS: u64 = 300;
@@ -43,6 +44,44 @@ fn a_history_in_the_bucket_is_read_repaired_recovered_and_deleted() {
     recovery_keeps_the_offsets(&mut new, store.path());
     retention_and_deletion_remove_the_objects(&new, store.path());
     assert_eq!(files(store.path(), ""), old_objects, "the other cluster's folder is untouched");
+}
+
+#[test]
+fn a_recovered_dead_letter_is_retried_only_if_its_record_was_recovered() {
+    let store = tempfile::tempdir().expect("a folder");
+    let (mut old, from) = (with_store(cluster(), store.path(), ""), url(store.path()));
+    json(&old, "topic create ledger --tiered");
+    for offsets in [0..3, 3..4] {
+        publish(&old, offsets.clone());
+        wait_for_upload(&old, offsets.end, 0);
+    }
+    runtime().block_on(async {
+        let client = old.client().await.unwrap_or_else(|e| panic!("{e}"));
+        let mut member =
+            client.consumer(TOPIC).group("audit").start_at(StartAt::Earliest).build().await.expect("it joins");
+        for _ in 0..4 {
+            member.next().await.expect("it is open").expect("a record").dead_letter("bad").await.expect("it is stored");
+        }
+        member.close().await.expect("it leaves");
+    });
+    json(&old, "dlq discard audit 1");
+    json(&old, "topic alter dlq/audit --tiered");
+    for (topic, field) in [(TOPIC, "/partition/0/groups/audit"), ("dlq/audit", "/partition/0/end_offset")] {
+        let dry_run = ["topic", "recover", topic, "--from", &from, "--dry-run", "--output", "json"];
+        until("the bucket has everything", || (*quorate_offline(&dry_run).json().pointer(field)? == 4).then_some(()));
+    }
+    old.kill_all();
+
+    let new = with_store(cluster(), store.path(), "");
+    json(&new, &format!("topic recover dlq/audit --from {from}"));
+    json(&new, &format!("topic recover ledger --offsets 0=..3 --from {from}"));
+    publish(&new, 3..4);
+    wait_for_upload(&new, 4, 0);
+    assert_reads(&new, "--group audit", 3..4);
+    assert!(failure(&new, "dlq retry audit --all").1.to_string().contains("STALE_INCARNATION"));
+    let again =
+        quorate(&new, &["consume", TOPIC, "--group", "audit", "--count", "2", "--timeout", "90s", "--format", "%o"]);
+    assert_eq!(again.ok().text(), "0\n2\n");
 }
 
 fn every_kind_of_read_reaches_the_bucket(cluster: &Cluster) {

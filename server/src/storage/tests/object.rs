@@ -26,6 +26,17 @@ fn a_replica_with_other_segment_boundaries_continues_the_digest_chain() {
 }
 
 #[test]
+fn a_replica_with_other_segment_boundaries_rebuilds_the_same_object() {
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let (mut extent, object) =
+        pack_object(&replica(dirs[0].path(), 500 << 10), Offset(4), JobId::default(), drop).unwrap();
+    let other = replica(dirs[1].path(), 200 << 10);
+    assert!(repack_object(&other, &extent, drop).unwrap() == Some(object));
+    extent.checksum ^= 1;
+    assert!(repack_object(&other, &extent, drop).unwrap().is_none());
+}
+
+#[test]
 fn every_offset_and_time_is_found_in_a_verified_range() {
     let dir = tempfile::tempdir().unwrap();
     let (extent, object) = pack_object(&replica(dir.path(), 8 << 20), Offset(0), JobId::default(), drop).unwrap();
