@@ -74,7 +74,8 @@ pub fn create<P: Policy>(
         let what = format!("the partition count is {partitions}, but must be from 1 to {MAX_PARTITIONS}");
         return Err(Refusal::new(Reason::InvalidArgument, what, subject, "choose a count in that range"));
     }
-    if !retention.tiered && !retention.local().is_unlimited() {
+    // A recovered topic keeps its settings. They include unused local limits if tiering was turned off.
+    if !retention.tiered && !retention.local().is_unlimited() && recovered_groups.is_none() {
         return Err(not_tiered(&name));
     }
     // A retry or a name conflict is decided when the command is applied, and needs no live nodes.

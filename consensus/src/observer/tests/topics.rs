@@ -56,6 +56,24 @@ fn a_topic_is_deleted_by_a_plan_and_audited() {
     assert_eq!(delete(&mut cluster, &shown.token, 9).expect_err("another topic").reason, Reason::PlanStale);
 }
 
+#[test]
+fn only_a_recovered_topic_may_have_a_local_limit_without_tiering() {
+    let mut cluster = TestCluster::serving(1);
+    for (id, recovered_groups, expected) in [(51, None, Err(Reason::InvalidArgument)), (52, Some(Vec::new()), Ok(()))] {
+        let ticket = cluster.send_admin(&AdminRequest::CreateTopic {
+            partitioner: Default::default(),
+            recovered_groups,
+            name: "default/ledger".to_owned(),
+            partitions: 1,
+            operation: OperationId(id),
+            topic_id: TopicId(id),
+            retention: Retention { local_bytes: Some(1 << 20), ..Retention::default() },
+        });
+        cluster.run_until("an answer", |w| w.admin.contains_key(&ticket));
+        assert_eq!(cluster.admin[&ticket].clone().map(drop).map_err(|refusal| refusal.reason), expected);
+    }
+}
+
 /// Requests a topic with 300 partitions.
 fn create_wide(
     cluster: &mut TestCluster,
