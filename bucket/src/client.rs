@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -86,13 +87,54 @@ impl Bucket {
         tokio::time::timeout(CHECK_TIMEOUT, requests).await.unwrap_or_else(timed_out)
     }
 
+    /// In a `file://` store, checks that this process creates files with the same owner as this folder. It blocks.
+    ///
+    /// # Errors
+    /// `Invalid` if it does not, because the folder's owner could then not use them.
+    pub fn check_local_owner(&self) -> Result<(), BucketError> {
+        let folder = self.local_folder();
+        let Some(owner) = self.local_root().and_then(|_| folder.metadata().ok()).map(|found| found.uid()) else {
+            return Ok(());
+        };
+        // A network file system may map this process's user to another one, so only a trial tells.
+        let trial = folder.join(format!("{:016x}", rand::random::<u64>()));
+        let created = std::fs::create_dir(&trial).and_then(|()| trial.metadata());
+        let _ = std::fs::remove_dir(&trial);
+        match created {
+            Ok(created) if created.uid() == owner => Ok(()),
+            Err(error) if error.kind() != std::io::ErrorKind::PermissionDenied => {
+                Err(self.unavailable("write", &error.to_string()))
+            }
+            _ => Err(BucketError::Invalid(format!(
+                "{} belongs to another user (ID {owner}); run this command as that user",
+                folder.display()
+            ))),
+        }
+    }
+
+    fn local_folder(&self) -> PathBuf {
+        PathBuf::from(format!("/{}", self.prefix))
+    }
+
     /// Writes a new object in one request, so that a failure leaves no parts behind.
     ///
     /// # Errors
     /// `Unavailable` also if the object exists. It is then left as it is.
     pub async fn create(&self, name: &str, data: Bytes) -> Result<(), BucketError> {
+        self.put(name, data, PutMode::Create).await
+    }
+
+    /// Writes an object in one request, whether or not it exists.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub async fn replace(&self, name: &str, data: Bytes) -> Result<(), BucketError> {
+        self.put(name, data, PutMode::Overwrite).await
+    }
+
+    async fn put(&self, name: &str, data: Bytes, mode: PutMode) -> Result<(), BucketError> {
         let (path, bytes) = (self.path(name), data.len() as u64);
-        self.request("write", name, bytes, self.store().put_opts(&path, data.into(), PutMode::Create.into())).await?;
+        self.request("write", name, bytes, self.store().put_opts(&path, data.into(), mode.into())).await?;
         counter!("quorate_object_store_written_bytes_total").increment(bytes);
         Ok(())
     }
@@ -207,7 +249,7 @@ impl Bucket {
     /// A failure only wastes space until the next attempt.
     async fn tidy_local_folder(&self, tidy: impl FnOnce(PathBuf) -> std::io::Result<()> + Send + 'static) {
         if self.local_root().is_some() {
-            let folder = PathBuf::from(format!("/{}", self.prefix));
+            let folder = self.local_folder();
             let _ = tokio::time::timeout(REQUEST_TIMEOUT, tokio::task::spawn_blocking(|| tidy(folder))).await;
         }
     }
@@ -243,7 +285,6 @@ impl Bucket {
 
     /// The device and inode of a `file://` store's folder.
     async fn local_root_id(&self, operation: &str) -> Result<Option<(u64, u64)>, BucketError> {
-        use std::os::unix::fs::MetadataExt;
         let Some(root) = self.connection.folder.clone() else { return Ok(None) };
         match tokio::task::spawn_blocking(move || root.metadata()).await {
             Ok(Ok(found)) if found.is_dir() => Ok(Some((found.dev(), found.ino()))),

@@ -12,7 +12,7 @@ use prost::Message;
 use quorate_proto::file_header::{FileHeader, FileKind, FILE_HEADER_LEN};
 use quorate_proto::ids::{PartitionNo, TopicId};
 use quorate_proto::internal::{Extent, Manifest, Page};
-use quorate_proto::tiering::{JobId, ObjectName};
+use quorate_proto::tiering::{JobId, ObjectName, RECOVERED_END_MAX};
 
 use crate::{Bucket, BucketError};
 
@@ -44,6 +44,11 @@ impl PartitionFolder {
     /// Writes a new object.
     pub async fn create(&self, name: ObjectName, data: Bytes) -> Result<(), BucketError> {
         self.0.create(&name.to_string(), data).await
+    }
+
+    /// Writes an object again. `data` must be its original content, because the request may take effect much later.
+    pub async fn restore(&self, name: ObjectName, data: Bytes) -> Result<(), BucketError> {
+        self.0.replace(&name.to_string(), data).await
     }
 
     /// Reads a range of bytes, without verifying them.
@@ -103,8 +108,8 @@ impl PartitionFolder {
     /// Reads and verifies a manifest.
     pub async fn read_manifest(&self, name: ObjectName) -> Result<Manifest, BucketError> {
         Some(self.read(name).await?)
-            .filter(Manifest::is_complete)
-            .ok_or_else(|| self.corrupt(name, "its offsets have gaps"))
+            .filter(|manifest: &Manifest| manifest.is_complete() && manifest.end <= RECOVERED_END_MAX)
+            .ok_or_else(|| self.corrupt(name, "its offsets have gaps, or are too large"))
     }
 
     /// The manifest with the highest ID, if there is one. A deposed leader's late manifest has a lower one.

@@ -69,7 +69,8 @@ pub async fn list_topics(bucket: &Bucket) -> Result<Vec<StoredTopic>, BucketErro
                     break;
                 }
             }
-            topics.extend(manifest.map(|manifest| StoredTopic { cluster, id, manifest }));
+            let missing = || Err(BucketError::Missing(folder.url_of(&format!("{id}/*/manifests/*"))));
+            topics.push(StoredTopic { cluster, id, manifest: manifest.unwrap_or_else(missing) });
         }
     }
     Ok(topics)
@@ -102,9 +103,15 @@ impl StoredTopic {
                 let empty = Manifest { extents: Vec::new(), groups: Vec::new(), ..any.clone() };
                 return Ok(Manifest { partition: number, low_watermark: end, end, high_watermark: end, ..empty });
             }
-            let missing =
-                || BucketError::Missing(bucket.url_of(&format!("{}/{}/{number}/manifests", self.cluster, self.id)));
+            let manifests = bucket.url_of(&format!("{}/{}/{number}/manifests", self.cluster, self.id));
+            let missing = || BucketError::Missing(manifests.clone());
             let manifest = folder.newest_manifest().await.and_then(|found| found.ok_or_else(missing));
+            let manifest = manifest.and_then(|manifest| match manifest.partition {
+                other if other != number => {
+                    Err(BucketError::Corrupt(manifests, format!("it describes partition {other}")))
+                }
+                _ => Ok(manifest),
+            });
             let manifest = manifest.map_err(RecoveryError::at(number, None))?;
             match range {
                 Some(range) => narrow(&folder, manifest, range).await,

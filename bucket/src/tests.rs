@@ -1,8 +1,9 @@
 use bytes::Bytes;
-use quorate_proto::ids::{PartitionNo, Term, TopicId};
+use quorate_proto::ids::{ClusterId, PartitionNo, Term, TopicId};
 use quorate_proto::internal::Manifest;
 use quorate_proto::tiering::{JobId, ObjectName};
 
+use crate::recovery::list_topics;
 use crate::{Bucket, BucketError, PartitionFolder};
 
 fn bucket() -> (tempfile::TempDir, Bucket) {
@@ -61,4 +62,35 @@ async fn a_deposed_leaders_late_manifest_is_not_the_newest() {
         folder.write_manifest(ObjectName::Manifest(JobId { term: Term(term), sequence }), &manifest).await.unwrap();
     }
     assert_eq!(folder.newest_manifest().await.unwrap().unwrap().high_watermark, 10);
+}
+
+#[tokio::test]
+async fn a_topic_with_a_lost_or_implausible_manifest_is_listed_but_not_recovered() {
+    let valid = Manifest { partition_count: 1, ..Manifest::default() };
+    for (manifest, symptom) in [
+        (None, "is missing"),
+        (Some(Manifest { low_watermark: u64::MAX, end: u64::MAX, ..valid.clone() }), "too large"),
+        (Some(Manifest { partition: 1, ..valid }), "describes partition 1"),
+    ] {
+        let (_dir, bucket) = bucket();
+        let folder = PartitionFolder::new(&bucket.folder(ClusterId(1)), TopicId(1), PartitionNo(0));
+        folder.create(ObjectName::Segment(Default::default(), JobId::default()), Bytes::new()).await.unwrap();
+        if let Some(manifest) = manifest {
+            folder.write_manifest(ObjectName::RECOVERY, &manifest).await.unwrap();
+        }
+        let topics = list_topics(&bucket).await.unwrap();
+        let error = topics[0].manifests(&bucket, &Default::default()).await.unwrap_err().cause;
+        assert!(error.is_damage() && error.to_string().contains(symptom), "{error}");
+    }
+}
+
+#[test]
+fn a_folder_of_another_user_is_reported() {
+    let (dir, bucket) = bucket();
+    assert_eq!(bucket.check_local_owner(), Ok(()));
+    // Only root can give a folder away. For every other user, `/usr` belongs to another one.
+    let is_given_away = std::os::unix::fs::chown(dir.path(), Some(65_534), None).is_ok();
+    let bucket = if is_given_away { bucket } else { Bucket::open("file:///usr").unwrap() };
+    assert!(bucket.check_local_owner().unwrap_err().to_string().contains("run this command as that user"));
+    assert_eq!(dir.path().read_dir().unwrap().count(), 0);
 }

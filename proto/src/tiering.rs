@@ -8,6 +8,9 @@ use crate::internal::{Extent, Manifest};
 use crate::time::LogTime;
 use crate::v1::TieringStatus;
 
+/// A recovered partition ends at this offset at most. Kafka's offsets are signed, and the partition must be able to grow.
+pub const RECOVERED_END_MAX: u64 = 1 << 62;
+
 /// Identifies a leader's job on the object store, and the object that it writes. A term has one leader, which numbers
 /// its jobs, so no ID occurs twice in a partition. Objects that a recovery has copied have term 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

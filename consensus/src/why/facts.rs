@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_proto::control::{ChangePhase, DiskSpace, LogIntegrity, OverloadLevel, StallCause};
 use quorate_proto::ids::{TaskId, Term};
 
+use super::state::Runbook;
 use crate::arbiter::Cause;
 
 /// All inputs of an explanation.
@@ -151,6 +152,8 @@ pub struct LeaderFacts {
     pub stall: Option<StallFacts>,
     /// Expiry is paused after a clock jump (W5).
     pub expiry_paused: bool,
+    /// Why its work on the object store fails, and the runbook for that.
+    pub tiering_error: Option<(String, Runbook)>,
     /// How long it has been the leader.
     pub since: Option<(Duration, Precision)>,
 }

@@ -66,6 +66,9 @@ pub(super) fn remarks(facts: &Facts) -> Vec<Remark> {
         let text = "cluster time jumped: retention and key expiry are paused until an operator accepts the new time";
         all.push(Remark::with_runbook(text.to_owned(), Runbook::ClockJump));
     }
+    if let Some((error, runbook)) = facts.leader.as_ref().and_then(|leader| leader.tiering_error.as_ref()) {
+        all.push(Remark::with_runbook(format!("tiered storage: {error}"), *runbook));
+    }
     let draining = facts.replicas.iter().filter(|replica| replica.draining);
     all.extend(draining.map(|replica| {
         let node = &replica.node;

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_bucket::{BucketError, PartitionFolder};
-use quorate_consensus::node::tiering::{JobResult, Sweep, TieringJob};
+use quorate_consensus::node::tiering::{JobFailure, JobResult, Sweep, TieringJob};
 use quorate_host::copy_throttle::CopyThrottle;
 use quorate_proto::control::Role;
 use quorate_proto::ids::Offset;
@@ -24,6 +24,18 @@ const CONCURRENT_JOBS: usize = 16;
 const THROTTLE_STEP_BYTES: u64 = 256 << 10;
 /// During an outage, one failure is logged in each such interval.
 const ALARM_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A [`JobFailure`] that has not been reported yet.
+struct Failure {
+    cause: BucketError,
+    tail_intact: Option<bool>,
+}
+
+impl From<BucketError> for Failure {
+    fn from(cause: BucketError) -> Self {
+        Self { cause, tail_intact: None }
+    }
+}
 
 /// Runs the jobs of all partitions of a node.
 pub struct JobRunner {
@@ -54,12 +66,12 @@ impl JobRunner {
     ) {
         let (folder, runtime) = match self.store.partition(&view.assignment) {
             Ok(found) => found,
-            Err(error) => return finish(Err(self.report(&view, id, &error))),
+            Err(error) => return finish(Err(self.report(&view, id, error.into()))),
         };
         let runner = Arc::clone(self);
         runtime.spawn(async move {
             let result = runner.run(&view, &folder, id, job).await;
-            finish(result.map_err(|error| runner.report(&view, id, &error)));
+            finish(result.map_err(|failure| runner.report(&view, id, failure)));
         });
     }
 
@@ -69,12 +81,12 @@ impl JobRunner {
         folder: &PartitionFolder,
         id: JobId,
         job: TieringJob,
-    ) -> Result<Option<Change>, BucketError> {
+    ) -> Result<Option<Change>, Failure> {
         let queue = if matches!(job, TieringJob::Upload(_)) { &self.uploads } else { &self.other_jobs };
         let _permit = queue.acquire().await;
         // This only saves work. A deposed leader's job is harmless (protocol T2).
         if !still_leads(view, id) {
-            return Err(BucketError::Unavailable("the leader has changed".to_owned()));
+            return Err(BucketError::Unavailable("the leader has changed".to_owned()).into());
         }
         Ok(Some(match job {
             TieringJob::Upload(from) => {
@@ -82,15 +94,15 @@ impl JobRunner {
                 in_flight.increment(1);
                 let uploaded = self.upload(view, folder, id, from).await;
                 in_flight.decrement(1);
-                return uploaded.map(|extent| extent.map(Change::Append));
+                return Ok(uploaded?.map(Change::Append));
             }
             TieringJob::Recover => Change::Recover(folder.read_manifest(ObjectName::RECOVERY).await?),
             TieringJob::Fold(segments) => Change::Fold(folder.write_page(id, segments).await?),
             TieringJob::Unfold(page) => Change::Unfold(Page { segments: folder.segments_of(&page).await? }),
             TieringJob::WriteManifest(manifest) => {
-                return folder.write_manifest(ObjectName::Manifest(id), &manifest).await.map(|()| None)
+                return Ok(folder.write_manifest(ObjectName::Manifest(id), &manifest).await.map(|()| None)?)
             }
-            TieringJob::Delete(names) => return folder.delete(&names).await.map(|()| None),
+            TieringJob::Delete(names) => return Ok(folder.delete(&names).await.map(|()| None)?),
             TieringJob::Sweep(keep) => return self.sweep(view, folder, id, &keep).await.map(|()| None),
         }))
     }
@@ -116,31 +128,46 @@ impl JobRunner {
         }
     }
 
-    /// Uploads the missing objects whose records are still local, and deletes the garbage (protocol T4).
+    /// Rebuilds what it can, and deletes the garbage (protocol T4).
     async fn sweep(
         &self,
         view: &PartitionView,
         folder: &PartitionFolder,
         id: JobId,
         keep: &Sweep,
-    ) -> Result<(), BucketError> {
+    ) -> Result<(), Failure> {
         let mut listing = Listing::read(folder, keep).await?;
-        for segment in listing.restorable() {
+        let swept = match self.restore(view, folder, id, &mut listing).await {
+            Ok(()) => listing.delete_garbage().await,
+            failed => failed,
+        };
+        swept.map_err(|cause| Failure { cause, tail_intact: Some(listing.is_tail_intact()) })
+    }
+
+    /// Uploads the missing and the truncated objects whose records are still local.
+    async fn restore(
+        &self,
+        view: &PartitionView,
+        folder: &PartitionFolder,
+        id: JobId,
+        listing: &mut Listing<'_>,
+    ) -> Result<(), BucketError> {
+        for (segment, damage) in listing.restorable() {
             let (_permit, wanted) = (self.uploads.acquire().await, segment.clone());
             if !still_leads(view, id) {
                 break;
             }
-            // After a failure the object stays missing, which fails the sweep.
+            // After a failure the object stays damaged, which fails the sweep.
             if let Ok(Some(data)) =
                 self.read_segments(view, move |files, on_read| repack_object(files, &wanted, on_read)).await
             {
-                raise_damage_alarm(&view.subject(), &folder.missing(segment.name()));
-                folder.create(segment.name(), data).await?;
-                tracing::warn!(partition = %view.subject(), object = %segment.name(), "uploaded a missing object again");
+                raise_damage_alarm(&view.subject(), &damage);
+                folder.restore(segment.name(), data).await?;
+                tracing::warn!(partition = %view.subject(), object = %segment.name(), "uploaded a damaged object again");
                 listing.on_restored(&segment);
             }
         }
-        listing.delete_garbage().await
+        Ok(())
     }
 
     /// Runs `read` on a blocking thread. Its second argument takes the bytes read, and waits for the rate limit.
@@ -164,8 +191,9 @@ impl JobRunner {
         reading.await.unwrap_or(Err(StorageError::Stopped))
     }
 
-    /// Raises the alarm for a failed job, and returns its text for the leader's report.
-    fn report(&self, view: &PartitionView, id: JobId, error: &BucketError) -> String {
+    /// Raises the alarm for a failed job, and describes it for the leader.
+    fn report(&self, view: &PartitionView, id: JobId, failure: Failure) -> JobFailure {
+        let (error, tail_intact) = (&failure.cause, failure.tail_intact);
         let (text, mut last_alarm) =
             (error.to_string(), self.last_alarm.lock().unwrap_or_else(PoisonError::into_inner));
         if !still_leads(view, id) {
@@ -176,7 +204,7 @@ impl JobRunner {
             *last_alarm = Some(Instant::now());
             raise_outage_alarm(&text);
         }
-        text
+        JobFailure { error: text, is_damage: error.is_damage(), tail_intact }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Compares a partition's folder with its remote log: deletes orphans, and finds missing objects (protocol T4).
+//! Compares a partition's folder with its remote log: deletes orphans, and finds damaged objects (protocol T4).
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ pub(super) struct Listing<'a> {
     folder: &'a PartitionFolder,
     keep: &'a Sweep,
     sizes: BTreeMap<ObjectName, u64>,
-    /// A page is read only if its range of offsets has more or fewer segments than it lists.
-    pages: BTreeMap<ObjectName, Vec<Extent>>,
+    /// A page is read only if its range of offsets has more or fewer segments than it lists, or too few bytes.
+    pages: BTreeMap<ObjectName, Result<Vec<Extent>, BucketError>>,
 }
 
 impl<'a> Listing<'a> {
@@ -23,44 +23,66 @@ impl<'a> Listing<'a> {
         for page in keep.log.extents().iter().filter(|extent| extent.is_page() && sizes.contains_key(&extent.name())) {
             let [first, end] =
                 [page.base, page.end].map(|offset| ObjectName::Segment(Offset(offset), JobId::default()));
-            if sizes.range(first..end).count() != page.page_segments as usize {
-                pages.insert(page.name(), folder.segments_of(page).await?);
+            let found = || sizes.range(first..end).map(|(_, size)| size);
+            if found().count() != page.page_segments as usize || found().sum::<u64>() < page.bytes {
+                match folder.segments_of(page).await {
+                    Err(error) if !error.is_damage() => return Err(error),
+                    segments => pages.insert(page.name(), segments),
+                };
             }
         }
         Ok(Self { folder, keep, sizes, pages })
     }
 
-    fn needed(&self) -> impl Iterator<Item = &Extent> {
-        self.keep.log.extents().iter().chain(self.pages.values().flatten())
+    /// The needed objects that are missing, truncated, or unreadable pages.
+    fn damage(&self) -> impl Iterator<Item = (&Extent, BucketError)> {
+        let needed = self.keep.log.extents().iter().chain(self.pages.values().flatten().flatten());
+        needed.filter_map(|extent| {
+            let (name, expected) = (extent.name(), extent.object_bytes());
+            let error = match self.sizes.get(&name) {
+                None => self.folder.missing(name),
+                Some(_) if extent.is_page() => self.pages.get(&name)?.as_ref().err()?.clone(),
+                Some(size) if *size < expected => {
+                    self.folder.corrupt(name, format!("it has {size} bytes of {expected}"))
+                }
+                Some(_) => return None,
+            };
+            Some((extent, error))
+        })
     }
 
-    /// The missing segments whose records the replicas may still have.
-    pub fn restorable(&self) -> Vec<Extent> {
-        let missing = self.needed().filter(|extent| !self.sizes.contains_key(&extent.name()));
-        missing.filter(|extent| !extent.is_page() && extent.end > self.keep.log.local_start().get()).cloned().collect()
+    /// The damaged segments whose records the replicas may still have.
+    pub fn restorable(&self) -> Vec<(Extent, BucketError)> {
+        let local_start = self.keep.log.local_start().get();
+        let local = self.damage().filter(|(extent, _)| !extent.is_page() && extent.end > local_start);
+        local.map(|(extent, error)| (extent.clone(), error)).collect()
     }
 
     pub fn on_restored(&mut self, segment: &Extent) {
         self.sizes.insert(segment.name(), segment.object_bytes());
     }
 
-    /// Deletes nothing if an object is missing, because an orphan may be the only other copy of its content.
-    pub async fn delete_garbage(self) -> Result<(), BucketError> {
-        let Self { folder, keep, sizes, pages } = &self;
-        let size_of = |name| sizes.get(&name).copied().ok_or_else(|| folder.missing(name));
-        for extent in self.needed() {
-            let size = size_of(extent.name())?;
-            if !extent.is_page() && size < extent.object_bytes() {
-                return Err(folder.corrupt(extent.name(), format!("it has {size} bytes of {}", extent.object_bytes())));
-            }
+    /// Whether the replicas may go on deleting their uploaded segments (protocol T3).
+    pub fn is_tail_intact(&self) -> bool {
+        self.damage().all(|(extent, _)| !self.keep.is_in_tail(extent))
+    }
+
+    /// Deletes nothing if an object is damaged, because an orphan may be the only other copy of its content. The error
+    /// then names the newest such object, which may be one that stops local deletion.
+    pub async fn delete_garbage(&self) -> Result<(), BucketError> {
+        let Self { folder, keep, sizes, pages } = self;
+        if let Some((_, error)) = self.damage().max_by_key(|(extent, _)| extent.end) {
+            return Err(error);
         }
-        size_of(keep.manifest)?;
+        if !sizes.contains_key(&keep.manifest) {
+            return Err(folder.missing(keep.manifest));
+        }
         let is_garbage = |name: &ObjectName| {
             keep.is_garbage(*name, |page| {
                 matches!(name, ObjectName::Segment(..))
                     && pages
                         .get(&page.name())
-                        .is_none_or(|segments| segments.iter().map(Extent::name).any(|known| known == *name))
+                        .is_none_or(|segments| segments.iter().flatten().map(Extent::name).any(|known| known == *name))
             })
         };
         let garbage: Vec<ObjectName> = sizes.keys().copied().filter(is_garbage).collect();

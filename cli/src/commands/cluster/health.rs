@@ -28,6 +28,7 @@ const PROBLEMS_SHOWN: usize = 10;
 const DATA_NODES_MIN: usize = 3;
 const OBSERVERS_LOST: &str = "docs/runbooks/observers-lost.md";
 const OBJECT_STORE_UNAVAILABLE: &str = "docs/runbooks/object-store-unavailable.md";
+const OBJECT_DAMAGED: &str = "docs/runbooks/object-damaged.md";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -86,10 +87,11 @@ impl Health {
         }
         problems.extend(why.remarks.iter().map(|remark| remark.text.clone()));
         runbooks.extend(why.remarks.iter().map(|remark| remark.runbook.clone()));
-        let failing = partitions.iter().filter_map(|partition| Some(&partition.tiering.as_ref()?.error));
-        for error in failing.filter(|error| !error.is_empty()).collect::<BTreeSet<_>>() {
+        let failing = partitions.iter().filter_map(|partition| partition.tiering.as_ref());
+        let failing = failing.filter(|status| !status.error.is_empty()).map(|status| (&status.error, status.damaged));
+        for (error, damaged) in failing.collect::<BTreeSet<_>>() {
             problems.push(format!("tiered storage: {error}"));
-            runbooks.insert(OBJECT_STORE_UNAVAILABLE.to_owned());
+            runbooks.insert(if damaged { OBJECT_DAMAGED } else { OBJECT_STORE_UNAVAILABLE }.to_owned());
         }
         runbooks.remove("");
         let count = |role: &str| {

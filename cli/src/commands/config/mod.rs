@@ -68,7 +68,7 @@ async fn check_object_store(args: &ConfigArgs) -> Result<ExitCode, CliError> {
     if let Some(opened) = loaded.map_err(config_error)?.value.object_store() {
         async { opened?.check().await }.await.map_err(|error| {
             CliError::usage(format!("object_store_url: {error}"))
-                .with_hint("The node would start and serve, but upload nothing.")
+                .with_hint("The node would start and serve, but tiered storage would fail.")
         })?;
     }
     Ok(Exit::Ok.into())

@@ -165,8 +165,7 @@ pub struct RecoverArgs {
 }
 
 fn parse_offsets(text: &str) -> Result<(u32, Range<u64>), &'static str> {
-    // Kafka's offsets are signed, and the partition must be able to grow.
-    const MAX: u64 = 1 << 62;
+    use quorate_proto::tiering::RECOVERED_END_MAX as MAX;
     let bound = |text: &str, default| if text.is_empty() { Some(default) } else { text.parse().ok() };
     let parsed = text.split_once('=').and_then(|(partition, range)| {
         let (from, end) = range.split_once("..")?;

@@ -51,6 +51,10 @@ pub async fn run(args: &RecoverArgs, global: &GlobalArgs, output: &Output) -> Re
     if only.len() < args.offsets.len() {
         return Err(CliError::usage("--offsets takes one range for each partition"));
     }
+    if let Err(error) = &topic.manifest {
+        let hint = "No partition of the topic has a readable manifest. Restore an earlier version of it in the bucket.";
+        return Err(CliError::from(error.clone()).with_hint(hint));
+    }
     let source = Source { manifests: topic.manifests(&bucket, &only).await?, bucket, topic };
     if !args.dry_run {
         source.recover(&name, &client(global).await?, global, output).await?;
@@ -134,7 +138,7 @@ impl Source {
         let (id, interrupt) =
             (TopicId(rand::random()), Interrupt::install("interrupted; the copied objects were not deleted")?);
         let copied = tokio::select! {
-            copied = self.copy(&cluster, id, output) => copied.map_err(CliError::from),
+            copied = self.copy(&cluster, name, id, output) => copied.map_err(CliError::from),
             () = interrupt.received() => Err(CliError::error("interrupted")),
         };
         output.progress("");
@@ -165,12 +169,14 @@ impl Source {
         })
     }
 
-    async fn copy(&self, cluster: &Bucket, id: TopicId, output: &Output) -> Result<(), RecoveryError> {
+    async fn copy(&self, cluster: &Bucket, name: &str, id: TopicId, output: &Output) -> Result<(), RecoveryError> {
         let (copied, total) = (AtomicU64::new(0), format_size(self.manifests.iter().map(bytes).sum()));
         let mut work = std::pin::pin!(async {
             for (number, manifest) in (0..).zip(&self.manifests) {
                 let to = PartitionFolder::new(cluster, id, PartitionNo(number));
-                copy_partition(&self.topic.partition(&self.bucket, number), &to, manifest, &copied).await?;
+                // The copies of a killed command must not be listed as the source topic.
+                let renamed = Manifest { topic: name.to_owned(), ..manifest.clone() };
+                copy_partition(&self.topic.partition(&self.bucket, number), &to, &renamed, &copied).await?;
             }
             Ok(())
         });
@@ -276,7 +282,9 @@ async fn destination(client: &Client, name: &str) -> Result<Bucket, CliError> {
     }
     let unknown = || CliError::error("no data node reports its object store; this needs `describe` on the cluster");
     let url = object_store_url(&client.admin()).await?.ok_or_else(unknown)?;
-    Ok(Bucket::open(&url)?.folder(client.cluster_id()))
+    let folder = Bucket::open(&url)?.folder(client.cluster_id());
+    folder.check_local_owner()?;
+    Ok(folder)
 }
 
 fn bytes(manifest: &Manifest) -> u64 {

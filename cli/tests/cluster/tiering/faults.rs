@@ -79,9 +79,12 @@ fn damage_is_a_typed_error_and_an_alarm(cluster: &Cluster, store: &Path) {
     assert!(rest.lines().eq((100..120).map(|offset| offset.to_string())), "{rest}");
     assert!(total(cluster, "quorate_object_store_damaged_total") >= 3.0);
     // The sweep may have seen the object while it was truncated.
-    until("a sweep reports the object", || {
-        quorate(cluster, &["cluster", "health", "--output", "json"]).text().contains(&url(object)).then_some(())
-    });
+    for command in [["cluster", "health"], ["why", "ledger/0"]] {
+        until("a sweep reports the object", || {
+            let report = quorate(cluster, &[&command[..], &["--output", "json"]].concat()).text();
+            (report.contains(&url(object)) && report.contains("object-damaged.md")).then_some(())
+        });
+    }
     std::fs::write(object, intact).expect("writable");
 }
 
@@ -99,8 +102,10 @@ fn a_lost_manifest_is_reported_and_a_sweep_restores_what_is_still_local() {
     };
     json(&cluster, "topic create ledger --tiered");
     let outdated = until("the first manifest", || std::fs::read(only_manifest()).ok());
-    publish(&cluster, 0..3);
-    wait_for_upload(&cluster, 3, 0);
+    for offsets in [0..2, 2..3] {
+        publish(&cluster, offsets.clone());
+        wait_for_upload(&cluster, offsets.end, 0);
+    }
     json(&cluster, "verify ledger --remote");
     // A new leader would write a new manifest.
     until("the outdated manifest is reported", || {
@@ -109,14 +114,38 @@ fn a_lost_manifest_is_reported_and_a_sweep_restores_what_is_still_local() {
         (verified.code() == 12 && verified.text().contains("ends at offset 0")).then_some(())
     });
 
+    let truncated = files(store.path(), "/segments/").remove(0);
     files(store.path(), "").iter().for_each(|path| std::fs::remove_file(path).expect("a file"));
-    let follower =
-        if json(&cluster, "partition describe ledger/0")["leader"] == "node-1" { "node-2" } else { "node-1" };
-    until("a handoff", || {
-        (quorate(&cluster, &["leader", "handoff", "ledger/0", "--to", follower]).code() == 0).then_some(())
-    });
+    std::fs::write(truncated, "short").expect("writable");
+    hand_off(&cluster, follower(&cluster));
     until("the sweep's alarm", || (total(&cluster, "quorate_object_store_damaged_total") > 0.0).then_some(()));
     until("the bucket is intact", || (quorate(&cluster, &["verify", TOPIC, "--remote"]).code() == 0).then_some(()));
+}
+
+#[test]
+fn a_leader_with_the_wrong_store_keeps_the_local_copies() {
+    let (store, wrong) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
+    let mut cluster =
+        with_store(cluster(), store.path(), "object_store_sweep_interval_s = 3600\nsegment_bytes = 65536");
+    json(&cluster, "topic create ledger --tiered --local-retention-bytes 1MiB");
+    publish(&cluster, 0..30);
+    wait_for_upload(&cluster, 30, 10);
+
+    let config = cluster.files().config("node-2");
+    let text = std::fs::read_to_string(&config).expect("a configuration");
+    std::fs::write(config, text.replace(&url(store.path()), &url(wrong.path()))).expect("writable");
+    restart(&mut cluster);
+    hand_off(&cluster, "node-2");
+    wait_for(&cluster, "the alarm", |partition| partition["tiering"]["error"].to_string().contains("is missing"));
+    for offsets in [30..60, 60..61] {
+        publish(&cluster, offsets.clone());
+        let uploaded = wait_for(&cluster, "the upload", |partition| partition["tiering"]["remote_end"] == offsets.end);
+        assert!(uploaded["tiering"]["local_start"].as_u64() <= Some(30), "{uploaded}");
+    }
+
+    hand_off(&cluster, "node-1");
+    wait_for_upload(&cluster, 61, 40);
+    assert_reads(&cluster, "--from earliest", 0..61);
 }
 
 #[test]

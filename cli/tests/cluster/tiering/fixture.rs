@@ -79,6 +79,21 @@ pub fn wait_for_upload(cluster: &Cluster, end: u64, local_start: u64) -> Value {
     })
 }
 
+/// A node that does not lead the topic's first partition.
+pub fn follower(cluster: &Cluster) -> &'static str {
+    if json(cluster, "partition describe ledger/0")["leader"] == "node-1" {
+        "node-2"
+    } else {
+        "node-1"
+    }
+}
+
+pub fn hand_off(cluster: &Cluster, node: &str) {
+    until("a handoff", || {
+        (quorate(cluster, &["leader", "handoff", "ledger/0", "--to", node]).code() == 0).then_some(())
+    });
+}
+
 /// A value that does not compress.
 fn value(offset: u64) -> String {
     let words = (0..RECORD_BYTES as u64 / 16).map(|word| (word + (offset << 20)).wrapping_mul(0x9e37_79b9_7f4a_7c15));

@@ -102,12 +102,11 @@ fn every_kind_of_read_reaches_the_bucket(cluster: &Cluster) {
 }
 
 fn a_new_replica_copies_only_the_tail_and_serves_everything(cluster: &Cluster) {
-    let follower = if json(cluster, "partition describe ledger/0")["leader"] == "node-1" { "node-2" } else { "node-1" };
+    let follower = follower(cluster);
     json(cluster, &format!("replica replace ledger/0 --on {follower} --wait"));
     // The replaced replica's files may still exist.
     assert!(local_records(cluster).iter().all(|held| *held <= 2 * LOCAL), "{:?}", local_records(cluster));
-    let handoff = ["leader", "handoff", "ledger/0", "--to", follower];
-    until("the new replica leads", || (quorate(cluster, &handoff).code() == 0).then_some(()));
+    hand_off(cluster, follower);
     assert_reads(cluster, "--from 250", 250..RECORDS);
 }
 

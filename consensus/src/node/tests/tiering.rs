@@ -10,7 +10,7 @@ use quorate_proto::tiering::{JobId, ObjectName};
 
 use super::harness::{assignment, batch, Cluster, GROUP};
 use crate::node::retention::{ClosedSegment, SegmentSurvey};
-use crate::node::tiering::{JobResult, Sweep, TieringJob};
+use crate::node::tiering::{JobFailure, JobResult, Sweep, TieringJob};
 use crate::node::{NodeEvent, NodeLimits};
 
 /// Takes the one job that the node has started.
@@ -96,6 +96,26 @@ fn replicas_delete_only_what_the_log_records_as_uploaded() {
     cluster.restart(2);
     cluster.advance(300);
     assert_eq!(cluster.nodes[&2].remote_log, cluster.nodes[&1].remote_log);
+}
+
+#[test]
+fn a_new_leader_deletes_local_segments_only_after_a_sweep_has_found_their_objects() {
+    for (tail_intact, local_start) in [(None, 0), (Some(false), 0), (Some(true), 10)] {
+        let mut cluster = uploading(Retention { local_bytes: Some(1_000), ..Retention::default() });
+        upload(&mut cluster);
+        cluster.kill(1);
+        cluster.restart(1);
+        cluster.advance(1_600);
+        cluster.elect(1);
+        survey(&mut cluster, 10);
+        assert_eq!(cluster.nodes[&1].remote_log.local_start(), Offset::ZERO, "no sweep has run");
+        write_manifest(&mut cluster, 1);
+        let (id, TieringJob::Sweep(_)) = take_job(&mut cluster, 1) else { panic!("a sweep is due") };
+        finish(&mut cluster, 1, id, Err(JobFailure { error: "missing".to_owned(), is_damage: true, tail_intact }));
+        survey(&mut cluster, 10);
+        assert_eq!(cluster.nodes[&1].remote_log.local_start(), Offset(local_start), "{tail_intact:?}");
+        assert!(cluster.report(1).tiering.expect("the leader reports on tiering").damaged);
+    }
 }
 
 #[test]

@@ -7,9 +7,25 @@ use quorate_proto::tiering::{JobId, ObjectName};
 
 use crate::partition::RemoteLog;
 
-/// The change to commit after a job, if it has one, or why the job failed. A failed job may have had any part of its
-/// effect, or may still have it later.
-pub type JobResult = Result<Option<Change>, String>;
+/// The change to commit after a job, if it has one, or why the job failed.
+pub type JobResult = Result<Option<Change>, JobFailure>;
+
+/// A failed job. It may have had any part of its effect, or may still have it later.
+#[derive(Clone, Debug, Default)]
+pub struct JobFailure {
+    /// The text for the leader's report.
+    pub error: String,
+    /// An object is missing or corrupt.
+    pub is_damage: bool,
+    /// Only for a sweep that has listed the folder: whether it found all objects that [`Sweep::is_in_tail`].
+    pub tail_intact: Option<bool>,
+}
+
+impl<T: Into<String>> From<T> for JobFailure {
+    fn from(error: T) -> Self {
+        Self { error: error.into(), ..Self::default() }
+    }
+}
 
 /// One job. An object that it writes is named with the job's ID.
 #[derive(Clone, Debug)]
@@ -26,7 +42,7 @@ pub enum TieringJob {
     Unfold(Extent),
     /// Delete these objects.
     Delete(Vec<ObjectName>),
-    /// List the partition's objects and delete the garbage. Fail if a needed object is missing and cannot be rebuilt.
+    /// List the partition's objects and delete the garbage. Fail if a needed object is damaged and cannot be rebuilt.
     Sweep(Sweep),
 }
 
@@ -42,6 +58,13 @@ pub struct Sweep {
 }
 
 impl Sweep {
+    /// Whether damage to this object stops local deletion (protocol T3). The replicas have the last copy of a local
+    /// object's records. If the newest object that is not local is gone, this leader may be using the wrong store.
+    #[must_use]
+    pub fn is_in_tail(&self, extent: &Extent) -> bool {
+        extent.end >= self.log.local_start().get()
+    }
+
     /// Whether an object may be deleted. `in_page` says whether the given page of the log lists it.
     #[must_use]
     pub fn is_garbage(&self, name: ObjectName, in_page: impl FnOnce(&Extent) -> bool) -> bool {

@@ -18,7 +18,7 @@ use quorate_proto::internal::tiering_entry::Change;
 use quorate_proto::tiering::JobId;
 use quorate_proto::v1::TieringStatus;
 
-pub use job::{JobResult, Sweep, TieringJob};
+pub use job::{JobFailure, JobResult, Sweep, TieringJob};
 use planner::Planner;
 
 use crate::node::apply::checkpoints::Checkpoints;
@@ -116,8 +116,9 @@ impl Tiering {
         }
         self.survey = survey.clone();
         let (retention, remote) = (local.assignment().retention, local.state_machine().remote());
-        let is_sweeping = self.leadership.as_ref().is_some_and(|leader| leader.planner.is_sweeping());
-        if !retention.tiered || is_sweeping || handing_off || local.serving_term(ctx.now).is_none() {
+        let term = local.serving_term(ctx.now);
+        let leader = self.leadership.as_ref().filter(|leader| Some(leader.last_job.term) == term);
+        if !retention.tiered || handing_off || !leader.is_some_and(|leader| leader.planner.allows_local_trim()) {
             return;
         }
         let mut start = trim_point(retention.local(), survey, local.log_time(ctx.now));
@@ -139,8 +140,8 @@ impl Tiering {
                 leader.planner.on_success(&ctx.config.limits.tiering, ctx.now);
                 leader.step = change.map(Box::new).map_or(Step::Idle, Step::Finished);
             }
-            Err(error) => {
-                leader.planner.on_failure(error, &ctx.config.limits.tiering, ctx.now);
+            Err(failure) => {
+                leader.planner.on_failure(failure, &ctx.config.limits.tiering, ctx.now);
                 leader.step = Step::Idle;
             }
         }
@@ -181,6 +182,7 @@ impl Tiering {
         let is_waiting = local.assignment().retention.tiered && state.upload_start() < state.high_watermark();
         let (pending_since, pending_bytes) = self.survey.not_uploaded.filter(|_| is_waiting).unwrap_or_default();
         let local_start: Offset = state.remote().local_start().max(state.low_watermark());
+        let failure = leader.planner.failure();
         Some(Box::new(TieringStatus {
             local_bytes: if local_start < state.high_watermark() { self.survey.bytes } else { 0 },
             remote_bytes: state.remote().bytes(),
@@ -188,7 +190,8 @@ impl Tiering {
             remote_end: state.upload_start().get(),
             pending_bytes,
             pending_since_us: pending_since.0,
-            error: leader.planner.error().unwrap_or_default().to_owned(),
+            error: failure.map(|failure| failure.error.clone()).unwrap_or_default(),
+            damaged: failure.is_some_and(|failure| failure.is_damage),
         }))
     }
 }

@@ -11,7 +11,7 @@ use quorate_proto::internal::{CommittedOffset, Extent, Manifest};
 use quorate_proto::tiering::{JobId, ObjectName};
 use quorate_proto::time::BootTime;
 
-use super::job::{Sweep, TieringJob};
+use super::job::{JobFailure, Sweep, TieringJob};
 use super::TieringLimits;
 use crate::node::local::LocalReplica;
 use crate::partition::RemoteLog;
@@ -57,8 +57,10 @@ pub(super) struct Planner {
     /// Objects that the newest manifest no longer needs.
     obsolete: Vec<ObjectName>,
     next_sweep: BootTime,
-    /// For each kind whose last job failed: when to try again, and the error.
-    failures: BTreeMap<Kind, (BootTime, String)>,
+    /// This leader has listed the folder, and last time it found all objects that [`Sweep::is_in_tail`].
+    tail_intact: bool,
+    /// For each kind whose last job failed: when to try again, and the failure.
+    failures: BTreeMap<Kind, (BootTime, JobFailure)>,
 }
 
 impl Planner {
@@ -163,17 +165,18 @@ impl Planner {
                 }
             }
             Kind::Delete => self.obsolete.clear(),
-            Kind::Sweep => self.next_sweep = now + limits.sweep_interval,
+            Kind::Sweep => (self.next_sweep, self.tail_intact) = (now + limits.sweep_interval, true),
             Kind::Recover | Kind::Unfold | Kind::Fold | Kind::Upload => {}
         }
     }
 
     /// The running job has failed.
-    pub(super) fn on_failure(&mut self, error: String, limits: &TieringLimits, now: BootTime) {
+    pub(super) fn on_failure(&mut self, failure: JobFailure, limits: &TieringLimits, now: BootTime) {
         let Some(kind) = self.running.take() else { return };
+        self.tail_intact = failure.tail_intact.unwrap_or(self.tail_intact);
         let is_urgent = matches!(kind, Kind::Recover | Kind::Manifest | Kind::Upload);
         let housekeeping_at = now + limits.retry_delay * HOUSEKEEPING_RETRY_FACTOR;
-        self.failures.insert(kind, (if is_urgent { now + limits.retry_delay } else { housekeeping_at }, error));
+        self.failures.insert(kind, (if is_urgent { now + limits.retry_delay } else { housekeeping_at }, failure));
         // The job may have left an object behind.
         self.next_sweep = self.next_sweep.min(housekeeping_at);
         if let Some(written) = self.written.as_mut().filter(|_| matches!(kind, Kind::Upload | Kind::Sweep)) {
@@ -183,14 +186,14 @@ impl Planner {
         }
     }
 
-    /// Whether a sweep is running. It may need the local segments to upload a missing object again.
-    pub(super) fn is_sweeping(&self) -> bool {
-        self.running == Some(Kind::Sweep)
+    /// Whether the replicas may delete uploaded segments (protocol T3). A running sweep may need them for a rebuild.
+    pub(super) fn allows_local_trim(&self) -> bool {
+        self.tail_intact && self.running != Some(Kind::Sweep)
     }
 
-    /// The error of a job that has failed and is still needed.
-    pub(super) fn error(&self) -> Option<&str> {
-        self.failures.values().next().map(|(_, error)| error.as_str())
+    /// The failure of a job that is still needed.
+    pub(super) fn failure(&self) -> Option<&JobFailure> {
+        self.failures.values().next().map(|(_, failure)| failure)
     }
 }
 

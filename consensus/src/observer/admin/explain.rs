@@ -17,7 +17,7 @@ use crate::observer::nodes::{Registrar, Sessions};
 use crate::policy::Policy;
 use crate::why::{
     explain, ChangeFacts, DiskState, Explanation, Facts, HandoffFacts, HealthFacts, LeaderFacts, ObserverFacts,
-    PermitFacts, Precision, ProcessState, Remark, ReplicaFacts, ReportFacts, StallFacts, Timeouts,
+    PermitFacts, Precision, ProcessState, Remark, ReplicaFacts, ReportFacts, Runbook, StallFacts, Timeouts,
 };
 
 /// An observer counts as unreachable after this many rounds without gossip from it.
@@ -210,6 +210,10 @@ impl<P: Policy> Explainer<'_, P> {
                 }
             }),
             expiry_paused: report.expiry_paused,
+            tiering_error: report.tiering.as_ref().filter(|status| !status.error.is_empty()).map(|status| {
+                let runbook = if status.damaged { Runbook::ObjectDamaged } else { Runbook::ObjectStoreUnavailable };
+                (status.error.clone(), runbook)
+            }),
             since: since.or_else(|| first_seen.map(|(_, at)| (now.since(at), Precision::LowerBound))),
         })
     }

@@ -66,6 +66,7 @@ fn healthy() -> Facts {
             shedding: false,
             stall: None,
             expiry_paused: false,
+            tiering_error: None,
             since: Some((Duration::from_secs(60), Precision::Exact)),
         }),
         majority: 2,

@@ -122,7 +122,7 @@ fn every_runbook_is_named_by_some_explanation() {
         .chain([Remark::connection_limit("node-1", 512)])
         .filter_map(|remark| remark.runbook)
         .collect();
-    // The observers know neither lag nor certificates, so alerts on metrics lead to these two.
+    // The observers know neither lag nor certificates, so alerts on metrics lead to those. The leader names the others.
     let of_metrics =
         [Runbook::GroupLagging, Runbook::Certificates, Runbook::ObjectStoreUnavailable, Runbook::ObjectDamaged];
     for page in Runbook::ALL.into_iter().filter(|page| !of_metrics.contains(page)) {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quorate_consensus::node::tiering::{JobResult, TieringJob};
+use quorate_consensus::node::tiering::{JobFailure, JobResult, TieringJob};
 use quorate_consensus::node::NodeEvent;
 use quorate_consensus::partition::RemoteLog;
 use quorate_consensus::policy::Policy;
@@ -64,7 +64,7 @@ impl<P: Policy> World<P> {
         let (process, timing) = ((node, host.incarnation), self.store.draw_timing(self.now, &mut self.rng));
         self.log(format_args!("node-{} starts {id:?} of {group}: {timing:?}", node.0));
         if let Some(delay) = timing.fails {
-            self.after(delay, finished(process, group, id, Err("the store does not answer".to_owned())));
+            self.after(delay, finished(process, group, id, Err("the store does not answer".into())));
             self.coverage.add("jobs that land after their failure", u64::from(timing.lands > timing.fails));
         }
         if let Some(delay) = timing.lands {
@@ -93,7 +93,7 @@ impl<P: Policy> World<P> {
         match job {
             TieringJob::Recover => match self.folder(group).objects.get(&ObjectName::RECOVERY) {
                 Some(Object::Manifest(manifest)) => Ok(Some(Change::Recover((**manifest).clone()))),
-                _ => Err("there is no manifest to recover from".to_owned()),
+                _ => Err("there is no manifest to recover from".into()),
             },
             TieringJob::WriteManifest(manifest) => {
                 self.write_object(group, ObjectName::Manifest(id), Object::Manifest(manifest));
@@ -122,7 +122,8 @@ impl<P: Policy> World<P> {
                 let listed: Vec<_> = folder.segments(sweep.log.extents())?.iter().map(Extent::name).collect();
                 let names = folder.objects.keys().copied();
                 let garbage = names.filter(|name| sweep.is_garbage(*name, |_| listed.contains(name))).collect();
-                self.delete_objects(group, garbage, "orphans swept")
+                let result = self.delete_objects(group, garbage, "orphans swept");
+                result.map_err(|failure| JobFailure { tail_intact: Some(true), ..failure })
             }
         }
     }
@@ -138,7 +139,7 @@ impl<P: Policy> World<P> {
         for name in names {
             if self.store.has_fault(StoreFault::DeniesDeletes, self.now) {
                 self.coverage.count("deletions denied");
-                return Err("access denied".to_owned());
+                return Err("access denied".into());
             }
             if self.folder(group).objects.remove(&name).is_some() {
                 self.log(format_args!("the store deletes {name} of {group}"));
