@@ -6,7 +6,8 @@ FROM rust:1-trixie AS build
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --locked --profile dist --bin quorate && strip -o /quorate target/dist/quorate
+    cargo build --locked --profile dist --no-default-features --bin quorate && \
+    strip -o /quorate target/dist/quorate
 
 FROM debian:trixie-slim AS base
 # curl is for health checks and webhooks. The chaos job needs pkill in the pods that it kills.

@@ -53,7 +53,7 @@ pub struct ObserverConfig {
     pub node_id: u64,
     /// This observer's display name.
     pub name: String,
-    /// The directory for the observer's identity, write-ahead log, snapshots and sled view.
+    /// The directory for the observer's identity, write-ahead log and snapshots.
     pub data_dir: PathBuf,
     /// The listen address for clients, data nodes and supervisors.
     pub listen: SocketAddr,

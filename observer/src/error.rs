@@ -35,7 +35,7 @@ pub enum ObserverError {
          restart: the other observers restore the state"
     )]
     Directory(String),
-    /// A snapshot, the view or the log cannot be read, written or closed.
+    /// A snapshot or the log cannot be read, written or closed.
     #[error("{0}")]
     Files(String),
     /// Any other error of the operating system.

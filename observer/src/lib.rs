@@ -3,13 +3,13 @@
 //! - `node`: start, event loop and shutdown. `event`: the contents of its mailbox.
 //! - [`services`]: the gRPC services `Directory`, `Admin` and `Session`.
 //! - [`routes`]: the routing table that clients watch. [`client_version`]: which clients may do so.
-//! - [`files`]: snapshot files, the sled view and steady time.
+//! - [`files`]: snapshot files and steady time.
 //!
 //! ```text
 //!   thread     work
 //!   I/O        single-threaded tokio: sockets, gRPC services, and the event loop around ObserverCore::handle
 //!   wal        the writer of the write-ahead log
-//!   files      snapshot files, the sled view, steady time
+//!   files      snapshot files, steady time
 //! ```
 
 pub mod client_version;

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 use quorate_consensus::why::Runbook;
+use serde::Deserialize;
 
 /// Crate → our crates that it may depend on.
 const ALLOWED: &[(&str, &[&str])] = &[
@@ -66,8 +67,50 @@ const IMPURE: &[&str] = &[
 /// Pure source folders.
 const PURE: &[&str] = &["consensus/src", "client-sdk/src/core"];
 
+/// The part of `cargo metadata` that these tests read.
+#[derive(Deserialize)]
+struct Metadata {
+    packages: Vec<Package>,
+}
+
+#[derive(Deserialize)]
+struct Package {
+    name: String,
+    dependencies: Vec<Dependency>,
+}
+
+#[derive(Deserialize)]
+struct Dependency {
+    name: String,
+    /// `dev` or `build`; absent for a normal dependency.
+    kind: Option<String>,
+    optional: bool,
+    uses_default_features: bool,
+    features: Vec<String>,
+}
+
+fn cargo(arguments: &str) -> String {
+    let mut command = Command::new(env!("CARGO"));
+    let output = command.current_dir(root()).args(arguments.split(' ')).arg("--offline").output().expect("cargo runs");
+    assert!(output.status.success(), "cargo {arguments}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
 fn metadata() -> Metadata {
-    MetadataCommand::new().no_deps().other_options(["--offline".to_owned()]).exec().expect("cargo metadata")
+    serde_json::from_str(&cargo("metadata --no-deps --format-version 1")).expect("cargo metadata")
+}
+
+/// Otherwise `make test` would compile a dependency again, and every crate above it.
+#[test]
+fn the_binary_and_the_tests_use_the_same_features() {
+    let features = |selection: &str| -> BTreeSet<String> {
+        let tree = cargo(&format!("tree {selection} --prefix none --format {{p}}:{{f}}"));
+        tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    };
+    let binary = features("--package quorate --edges normal,build");
+    let tests = features("--workspace --edges normal,build,dev");
+    let different: Vec<_> = binary.difference(&tests).collect();
+    assert!(different.is_empty(), "extend `share-test-build` in cli/Cargo.toml for {different:#?}");
 }
 
 fn root() -> PathBuf {
@@ -79,7 +122,7 @@ fn dependencies(package: &Package, optional: bool) -> BTreeSet<String> {
     package
         .dependencies
         .iter()
-        .filter(|d| d.kind == DependencyKind::Normal && (optional || !d.optional))
+        .filter(|d| d.kind.is_none() && (optional || !d.optional))
         .map(|d| d.name.clone())
         .collect()
 }
@@ -89,7 +132,7 @@ fn crates_depend_only_on_what_the_table_allows() {
     let metadata = metadata();
     let table: BTreeMap<&str, &[&str]> = ALLOWED.iter().copied().collect();
     let mut seen = BTreeSet::new();
-    for package in metadata.workspace_packages() {
+    for package in &metadata.packages {
         let allowed =
             table.get(package.name.as_str()).unwrap_or_else(|| panic!("{} is not in the table", package.name));
         for dependency in dependencies(package, true).iter().filter(|name| name.starts_with("quorate")) {
@@ -104,7 +147,7 @@ fn crates_depend_only_on_what_the_table_allows() {
 fn pure_crates_stay_free_of_runtimes_sockets_and_files() {
     let metadata = metadata();
     for (name, never) in NEVER {
-        let package = metadata.workspace_packages().into_iter().find(|p| p.name.as_str() == *name);
+        let package = metadata.packages.iter().find(|p| p.name.as_str() == *name);
         let own = dependencies(package.unwrap_or_else(|| panic!("{name} is missing")), false);
         for crate_name in *never {
             assert!(!own.contains(*crate_name), "{name} must not depend on {crate_name}");
@@ -115,11 +158,11 @@ fn pure_crates_stay_free_of_runtimes_sockets_and_files() {
 #[test]
 fn the_simulator_uses_the_client_without_its_network_layer() {
     let metadata = metadata();
-    let sim = metadata.workspace_packages().into_iter().find(|p| p.name.as_str() == "quorate-sim").expect("sim");
+    let sim = metadata.packages.iter().find(|p| p.name.as_str() == "quorate-sim").expect("sim");
     let client = sim
         .dependencies
         .iter()
-        .find(|d| d.name == "quorate-client" && d.kind == DependencyKind::Normal)
+        .find(|d| d.name == "quorate-client" && d.kind.is_none())
         .expect("the simulator drives the client's core");
     assert!(!client.uses_default_features && client.features.is_empty(), "{:?}", client.features);
 }

@@ -50,7 +50,7 @@ pub enum ObserverEffect {
     },
     /// Log and count a change of a consumer group's members.
     GroupEvent(GroupEvent),
-    /// The directory changed: push route deltas and refresh the sled view. Read it with `ObserverCore::directory`.
+    /// The directory changed: push route deltas. Read it with `ObserverCore::directory`.
     DirectoryChanged {
         /// New version.
         version: DirectoryVersion,

@@ -3,28 +3,29 @@
 use std::sync::OnceLock;
 
 use tracing::level_filters::LevelFilter;
-use tracing_subscriber::{reload, EnvFilter, Registry};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::{reload, Registry};
 
 use super::TelemetryError;
 
 /// The handle of the installed filter, and the filter from the process's own configuration.
-static INSTALLED: OnceLock<(reload::Handle<EnvFilter, Registry>, String)> = OnceLock::new();
+static INSTALLED: OnceLock<(reload::Handle<Targets, Registry>, String)> = OnceLock::new();
 
-fn parse(filter: &str) -> Result<EnvFilter, TelemetryError> {
-    EnvFilter::try_new(filter).map_err(|error| invalid(filter, error))
+fn parse(filter: &str) -> Result<Targets, TelemetryError> {
+    filter.parse().map_err(|error| invalid(filter, error))
 }
 
 fn invalid(filter: &str, reason: impl ToString) -> TelemetryError {
     TelemetryError::Filter { filter: filter.into(), reason: reason.to_string() }
 }
 
-pub(super) fn reloadable(filter: &str) -> Result<reload::Layer<EnvFilter, Registry>, TelemetryError> {
+pub(super) fn reloadable(filter: &str) -> Result<reload::Layer<Targets, Registry>, TelemetryError> {
     let (layer, handle) = reload::Layer::new(parse(filter)?);
     INSTALLED.get_or_init(|| (handle, filter.to_owned()));
     Ok(layer)
 }
 
-/// Checks a filter for the whole cluster. It must have a default level: `EnvFilter` takes a misspelled level for the
+/// Checks a filter for the whole cluster. It must have a default level: `Targets` takes a misspelled level for the
 /// name of a module, and would then log nothing.
 ///
 /// # Errors

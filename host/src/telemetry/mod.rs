@@ -82,7 +82,7 @@ pub enum TelemetryError {
     Metrics(String),
 }
 
-/// Installs the process-wide log subscriber: one line per event, with UTC timestamps. `filter` uses the `EnvFilter`
+/// Installs the process-wide log subscriber: one line per event, with UTC timestamps. `filter` uses the `RUST_LOG`
 /// syntax, such as `info` or `quorate_server=debug,info`. Each call site is limited to 20 lines in 10 s. A second call
 /// has no effect.
 ///

@@ -39,7 +39,7 @@ pub(super) struct Booted {
     pub transport_config: TransportConfig,
     /// Holds the lock on the data directory.
     pub data_dir: DataDir,
-    /// The thread that writes snapshot files and the view.
+    /// The thread that writes snapshot files.
     pub file_thread: JoinHandle<()>,
 }
 
@@ -68,8 +68,7 @@ pub(super) fn boot(
     data_dir.mark_log_checked()?;
     let sender = mailbox_sender.clone();
     let notify = move |event| sender.push(event);
-    let (files, file_thread) =
-        FileWriter::start(&config, snapshots, steady_time(&config, &data_dir), core.directory(), notify)?;
+    let (files, file_thread) = FileWriter::start(snapshots, steady_time(&config, &data_dir), notify)?;
     let monitor_sender = mailbox_sender.clone();
     let sink: Arc<dyn PeerSink> = Arc::new(PeerSender { mailbox: mailbox_sender.clone(), wal: Arc::downgrade(&wal) });
     let transport_config =

@@ -1,20 +1,17 @@
-//! The thread that writes snapshot files, the sled view and steady time, so that none of them blocks the event loop.
+//! The thread that writes snapshot files and steady time, so that neither blocks the event loop.
 
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
-use quorate_consensus::directory::Directory;
 use quorate_proto::ids::LogIndex;
 use quorate_proto::time::{BootTime, LogTime};
 
-use crate::config::ObserverConfig;
 use crate::error::ObserverError;
 use crate::event::ShellEvent;
-use crate::files::{DirectoryView, SnapshotFile, SnapshotStore, SteadyTimeFile};
+use crate::files::{SnapshotFile, SnapshotStore, SteadyTimeFile};
 
 enum Job {
     Snapshot(SnapshotFile),
-    RefreshView(Box<Directory>),
     SteadyTime((LogTime, BootTime)),
 }
 
@@ -25,23 +22,15 @@ pub(super) struct FileWriter {
     newest_snapshot: LogIndex,
     /// That snapshot, if writing it failed.
     failed_snapshot: Option<SnapshotFile>,
-    view_stale: bool,
 }
 
 impl FileWriter {
     /// Starts the thread. It reports the result of every snapshot write to `notify`.
     pub(super) fn start(
-        config: &ObserverConfig,
         snapshots: SnapshotStore,
         steady_time: SteadyTimeFile,
-        directory: &Directory,
         notify: impl Fn(ShellEvent) + Send + 'static,
     ) -> Result<(Self, JoinHandle<()>), ObserverError> {
-        let view = DirectoryView::open(&config.data_dir.join("view"));
-        let view = view.inspect_err(|error| tracing::warn!(%error, "cannot open the view; continuing without it")).ok();
-        if view.as_ref().is_some_and(|view| view.applied() > Some(directory.applied().0)) {
-            tracing::warn!("the view is ahead of the directory and will be rebuilt");
-        }
         let (jobs, queue) = mpsc::channel();
         let run = move || {
             for job in queue {
@@ -55,17 +44,12 @@ impl FileWriter {
                             tracing::warn!(%error, "cannot save steady time; the next start gets it from peers");
                         }
                     }
-                    Job::RefreshView(directory) => {
-                        if let Some(Err(error)) = view.as_ref().map(|view| view.refresh(&directory)) {
-                            tracing::warn!(%error, "cannot refresh the view");
-                        }
-                    }
                 }
             }
         };
         let thread = std::thread::Builder::new().name("files".to_owned()).spawn(run);
         let thread = thread.map_err(|e| ObserverError::io("cannot start the file writer thread", e))?;
-        Ok((Self { jobs, newest_snapshot: LogIndex::ZERO, failed_snapshot: None, view_stale: true }, thread))
+        Ok((Self { jobs, newest_snapshot: LogIndex::ZERO, failed_snapshot: None }, thread))
     }
 
     pub(super) fn save_snapshot(&mut self, snapshot: SnapshotFile) {
@@ -83,17 +67,9 @@ impl FileWriter {
         self.submit(Job::SteadyTime(time));
     }
 
-    pub(super) fn mark_view_stale(&mut self) {
-        self.view_stale = true;
-    }
-
-    /// Retries a failed snapshot and refreshes a stale view.
-    pub(super) fn every_second(&mut self, directory: &Directory) {
+    pub(super) fn retry_failed_snapshot(&mut self) {
         if let Some(snapshot) = self.failed_snapshot.take() {
             self.submit(Job::Snapshot(snapshot));
-        }
-        if std::mem::take(&mut self.view_stale) {
-            self.submit(Job::RefreshView(Box::new(directory.clone())));
         }
     }
 

@@ -33,7 +33,7 @@ use crate::routes::{ClientInfo, RouteFilter, RouteUpdates};
 
 /// The maximum number of queued messages per data node. The session is closed when its queue overflows.
 const SESSION_QUEUE_CAPACITY: usize = 1_024;
-/// Metrics, node states and the view are refreshed this often.
+/// Metrics and node states are refreshed this often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 type ReplySender = oneshot::Sender<Result<(), Refusal>>;
@@ -209,10 +209,7 @@ impl Shell {
                 self.metrics.group_event(event.kind);
                 event_log::log_group_event(&event);
             }
-            ObserverEffect::DirectoryChanged { .. } | ObserverEffect::Restored { .. } => {
-                self.routes.mark_stale();
-                self.files.mark_view_stale();
-            }
+            ObserverEffect::DirectoryChanged { .. } | ObserverEffect::Restored { .. } => self.routes.mark_stale(),
             ObserverEffect::ExitAnswer { ticket, result } => self.reply(ticket, result),
             ObserverEffect::AdminAnswer { ticket, result } => self.reply(ticket, result.map(|_| ())),
             ObserverEffect::SaveSnapshot { index, term, data } => {
@@ -301,7 +298,7 @@ impl Shell {
         self.routes.mark_stale();
         let watchers = self.routes.count_watchers();
         self.metrics.refresh(&self.core, self.sessions.len(), watchers, self.wal.queued_bytes(), now);
-        self.files.every_second(self.core.directory());
+        self.files.retry_failed_snapshot();
     }
 }
 

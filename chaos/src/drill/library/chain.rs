@@ -8,10 +8,10 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
+use aws_lc_rs::digest::{digest, SHA256};
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair, UnparsedPublicKey, ED25519};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use crate::drill::files::read_optional;
 use crate::Error;
@@ -89,10 +89,10 @@ impl Chain {
         self.entries.iter().map(Entry::hash)
     }
 
-    pub(super) fn append(&mut self, content: Content, key: &SigningKey) {
+    pub(super) fn append(&mut self, content: Content, key: &Ed25519KeyPair) {
         self.entries.push(Entry { previous: self.head(), content });
         self.public_key = public_key(key);
-        self.signature = hex::encode(key.sign(self.message().as_bytes()).to_bytes());
+        self.signature = hex::encode(key.sign(self.message().as_bytes()));
     }
 
     fn message(&self) -> String {
@@ -107,8 +107,8 @@ impl Chain {
             .map(|(at, _)| format!("chain.json: the entry before entry {} was changed or removed", at + 1))
             .collect();
         let signed = || {
-            let key = VerifyingKey::from_bytes(&decode(&self.public_key)?).ok()?;
-            key.verify_strict(self.message().as_bytes(), &Signature::from_bytes(&decode(&self.signature)?)).ok()
+            let key = UnparsedPublicKey::new(&ED25519, decode::<32>(&self.public_key)?);
+            key.verify(self.message().as_bytes(), &decode::<64>(&self.signature)?).ok()
         };
         if signed().is_none() {
             problems.push("chain.json: the signature does not match; the last entry was changed or removed".to_owned());
@@ -132,11 +132,15 @@ impl Chain {
 }
 
 pub(super) fn sha256(bytes: &[u8]) -> String {
-    hex::encode(Sha256::digest(bytes))
+    hex::encode(digest(&SHA256, bytes))
 }
 
-pub(super) fn public_key(key: &SigningKey) -> String {
-    hex::encode(key.verifying_key().as_bytes())
+pub(super) fn public_key(key: &Ed25519KeyPair) -> String {
+    hex::encode(key.public_key())
+}
+
+fn key_pair(seed: &[u8; 32]) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a private key")
 }
 
 fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
@@ -144,15 +148,15 @@ fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
 }
 
 /// Reads a private key file: 32 bytes in hexadecimal. `None` if the file does not exist.
-pub(super) fn read_key(path: &Path) -> Result<Option<SigningKey>, Error> {
+pub(super) fn read_key(path: &Path) -> Result<Option<Ed25519KeyPair>, Error> {
     let Some(text) = read_optional(path)? else { return Ok(None) };
     let bytes = decode(&String::from_utf8_lossy(&text));
     let bytes = bytes.ok_or_else(|| Error::new(format!("{}: expected 64 hexadecimal digits", path.display())))?;
-    Ok(Some(SigningKey::from_bytes(&bytes)))
+    Ok(Some(key_pair(&bytes)))
 }
 
 /// Generates a private key and writes it to a new file with mode 0600.
-pub(super) fn create_key(path: &Path) -> Result<SigningKey, Error> {
+pub(super) fn create_key(path: &Path) -> Result<Ed25519KeyPair, Error> {
     let bytes: [u8; 32] = rand::random();
     let write = || {
         let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(path)?;
@@ -162,5 +166,5 @@ pub(super) fn create_key(path: &Path) -> Result<SigningKey, Error> {
     write().map_err(|error| {
         Error::new(format!("cannot create {}: {error}; set `signing_key` in chaos.toml", path.display()))
     })?;
-    Ok(SigningKey::from_bytes(&bytes))
+    Ok(key_pair(&bytes))
 }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use ed25519_dalek::SigningKey;
+use aws_lc_rs::signature::Ed25519KeyPair;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};
@@ -198,7 +198,7 @@ impl Library {
             .collect()
     }
 
-    fn open_for_append(&self) -> Result<(File, Chain, SigningKey), Error> {
+    fn open_for_append(&self) -> Result<(File, Chain, Ed25519KeyPair), Error> {
         std::fs::create_dir_all(&self.dir).map_err(|error| Error::file("create", &self.dir, &error))?;
         let lock = lock_file(&self.dir.join("chain.lock"))?;
         flock(&lock, FlockOperation::LockExclusive).map_err(|error| Error::file("lock", &self.dir, &error.into()))?;
@@ -236,7 +236,7 @@ impl Library {
         Ok(path.into())
     }
 
-    fn append(&self, mut chain: Chain, content: Content, key: &SigningKey) -> Result<(), Error> {
+    fn append(&self, mut chain: Chain, content: Content, key: &Ed25519KeyPair) -> Result<(), Error> {
         chain.append(content, key);
         replace(
             &self.dir.join(CHAIN_FILE),
