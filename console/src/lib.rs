@@ -19,9 +19,10 @@ mod view;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_client::{Client, ClusterId, ConnectError, NodeId, SecurityConfig, TlsConnector, TlsError};
 use quorate_host::listen::{self, ListenError, Purpose};
 use quorate_host::tls::NodeTls;
@@ -118,5 +119,5 @@ pub fn start(config: ConsoleConfig) -> Result<(), ConsoleError> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -4,10 +4,11 @@
 //! while no page is open.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use quorate_client::{Channel, Client};
 use quorate_proto::v1::replica_client::ReplicaClient;
 use quorate_proto::v1::MetricsRequest;

@@ -1,9 +1,9 @@
 //! Rate limit for re-replication. Snapshot transfers are the first traffic to be slowed when publishing falls behind.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Counts and rate-limits the bytes of all snapshot transfers of a node. The shell adjusts the rate.
@@ -51,7 +51,7 @@ impl CopyThrottle {
         self.bytes_copied.fetch_add(bytes, Ordering::Relaxed);
         let time_at = |rate: u64| Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
         let now = Instant::now();
-        let mut paid = self.next_free.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut paid = self.next_free.lock();
         *paid = (*paid).max(now) + time_at(self.rate.load(Ordering::Relaxed));
         time_at(self.transfer_rate.load(Ordering::Relaxed)).max(*paid - now)
     }

@@ -5,9 +5,10 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -24,7 +25,7 @@ struct Inner<T> {
 impl<T> Inner<T> {
     fn queue(&self) -> MutexGuard<'_, VecDeque<T>> {
         // Each critical section is a single push or drain, so a poisoned lock still guards a consistent queue.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

@@ -28,11 +28,12 @@ mod produce;
 mod wire;
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesOrdered, StreamExt};
 use kafka_protocol::ResponseError;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_server::limits::ByteSemaphore;
 use quorate_server::KafkaListener;
 
@@ -75,7 +76,7 @@ pub fn serve(KafkaListener { mut incoming, broker, config, tls, draining }: Kafk
 
 /// A panic aborts the process, so a poisoned lock is never seen outside tests.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// Processes the parts of a request one after the other.

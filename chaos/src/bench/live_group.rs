@@ -5,10 +5,11 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_client::{GroupConsumer, GroupStatus, StartAt};
 use serde::Serialize;
 use tokio::sync::watch;
@@ -188,5 +189,5 @@ async fn stopped(stop: &watch::Sender<bool>) {
 }
 
 fn lock(deliveries: &Mutex<Deliveries>) -> MutexGuard<'_, Deliveries> {
-    deliveries.lock().unwrap_or_else(PoisonError::into_inner)
+    deliveries.lock()
 }

@@ -1,7 +1,8 @@
 //! The cluster that a benchmark measures, and the removal of what benchmarks leave in a running one.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_client::{Admin, RetentionChange};
 use quorate_proto::limits::KEYS_MIN_FLOOR;
 use tokio::sync::OnceCell;
@@ -47,7 +48,7 @@ impl Target {
     /// is not clean, they stay for investigation. Each topic is named in a message to `note`.
     pub async fn clean_up(&self, report: Option<&Report>, note: ProgressFn<'_>) {
         let Self::Running(cluster) = self else { return };
-        let topics = std::mem::take(&mut *cluster.topics.lock().unwrap_or_else(PoisonError::into_inner));
+        let topics = std::mem::take(&mut *cluster.topics.lock());
         for topic in topics {
             if report.is_some_and(|report| !report.is_clean()) {
                 note(&format!("kept {topic} for investigation"));
@@ -82,7 +83,7 @@ impl RunningCluster {
     }
 
     pub(super) fn add_topic(&self, topic: &str) {
-        self.topics.lock().unwrap_or_else(PoisonError::into_inner).push(topic.to_owned());
+        self.topics.lock().push(topic.to_owned());
     }
 }
 

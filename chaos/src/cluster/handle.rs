@@ -5,9 +5,10 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quorate_client::{Client, Profile};
 use rustix::process::Signal;
 
@@ -249,9 +250,7 @@ impl Cluster {
             .stderr(Stdio::piped())
             .spawn()
             .map_err(|e| Error::new(format!("cannot start {}: {e}", self.binary.display())))?;
-        if let Ok(mut output) = self.output.lock() {
-            output.clear();
-        }
+        self.output.lock().clear();
         let streams: [Option<Box<dyn std::io::Read + Send>>; 2] = [
             child.stdout.take().map(|s| Box::new(s) as Box<dyn std::io::Read + Send>),
             child.stderr.take().map(|s| Box::new(s) as Box<dyn std::io::Read + Send>),
@@ -334,7 +333,7 @@ impl Cluster {
     /// What `quorate dev` has printed since its last start.
     #[must_use]
     pub fn dev_output(&self) -> String {
-        self.output.lock().map(|output| output.clone()).unwrap_or_default()
+        self.output.lock().clone()
     }
 
     /// The last lines of all processes' logs.

@@ -4,10 +4,11 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::convert::PROTOCOL_VERSION;
 use quorate_proto::v1::directory_client::DirectoryClient;
 use quorate_proto::v1::WatchRoutesRequest;
@@ -68,7 +69,7 @@ impl Kcat {
         let reader = std::thread::spawn(move || {
             for text in BufReader::new(stderr).lines().map_while(Result::ok) {
                 let line = LogLine { at: Instant::now(), text };
-                lines.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+                lines.lock().push(line);
             }
         });
         Ok((Process { child, log, reader }, stdin, stdout))
@@ -91,7 +92,7 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn log(&self) -> MutexGuard<'_, Vec<LogLine>> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock()
     }
 
     /// The last line of the log, as the end of an error message.

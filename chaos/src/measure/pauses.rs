@@ -1,7 +1,9 @@
 //! The periods in which something waited too long, and a probe for the stalls of this process.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::Gap;
 
@@ -68,7 +70,7 @@ impl StallProbe {
                 let from = to + Self::INTERVAL;
                 tokio::time::sleep_until((origin + from).into()).await;
                 to = origin.elapsed();
-                shared.lock().unwrap_or_else(PoisonError::into_inner).record(Gap { from, to });
+                shared.lock().record(Gap { from, to });
             }
         });
         Self { stalls, task }
@@ -77,7 +79,7 @@ impl StallProbe {
     /// The stalls so far, oldest first.
     #[must_use]
     pub fn stalls(&self) -> Vec<Gap> {
-        self.stalls.lock().unwrap_or_else(PoisonError::into_inner).all.clone()
+        self.stalls.lock().all.clone()
     }
 }
 

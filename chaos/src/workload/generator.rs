@@ -5,10 +5,11 @@
 //! - *Closed loop*: each producer keeps a fixed number of records in flight, to measure throughput.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::stream::{FuturesUnordered, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_client::{Client, DeliveryFuture, OnGap, Producer, Receipt, Record, SendError};
 use tokio::sync::mpsc;
 
@@ -88,7 +89,7 @@ impl LoadTracker {
     /// # Panics
     /// A thread panicked while it held the lock.
     pub fn stats(&self) -> MutexGuard<'_, LoadStats> {
-        self.stats.lock().expect("no thread panics while it holds the statistics")
+        self.stats.lock()
     }
 
     /// When the load started.

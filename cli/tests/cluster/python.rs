@@ -2,8 +2,8 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_chaos::cluster::Cluster;
 
 use crate::common::{cluster, pipe, quorate, CommandOutput};
@@ -15,7 +15,7 @@ const PASSWORD: &str = "correct horse";
 fn run_python(cluster: &Cluster, args: &[&str], password: &str) -> CommandOutput {
     // Two runs must not create the virtual environment at the same time.
     static ENVIRONMENT: Mutex<()> = Mutex::new(());
-    let _exclusive = ENVIRONMENT.lock().unwrap_or_else(PoisonError::into_inner);
+    let _exclusive = ENVIRONMENT.lock();
     let script =
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").join("client-sdk/python/run.py");
     // Kept between runs: the packages are fetched once.

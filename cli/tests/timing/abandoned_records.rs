@@ -6,11 +6,11 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
+use parking_lot::Mutex;
 use quorate_chaos::audit::{end_offsets, read_back};
 use quorate_chaos::audit::{Ledger, RecordState, UNKNOWN_OFFSET};
 use quorate_chaos::cluster::process::{signal_all, Signal};
@@ -95,7 +95,7 @@ impl Account {
             let mut next = self.committed + pending_records.len() as u64;
             while pending_records.len() < IN_FLIGHT_PER_ACCOUNT && (next < self.created || app.open.load(Relaxed)) {
                 if next == self.created {
-                    app.ledger.lock().expect("not poisoned").sent(self.index(next));
+                    app.ledger.lock().sent(self.index(next));
                     self.created += 1;
                 }
                 pending_records.push_back(app.producer.send(self.record(next)).await.expect("admitted"));
@@ -111,10 +111,7 @@ impl Account {
     }
 
     fn mark_committed(&mut self, app: &Application, offset: u64) {
-        app.ledger
-            .lock()
-            .expect("not poisoned")
-            .settle(self.index(self.committed), RecordState::Acknowledged { partition: 0, offset });
+        app.ledger.lock().settle(self.index(self.committed), RecordState::Acknowledged { partition: 0, offset });
         self.committed += 1;
     }
 
@@ -168,7 +165,7 @@ impl Application {
     }
 
     fn acknowledged(&self) -> u64 {
-        self.ledger.lock().expect("not poisoned").acknowledged()
+        self.ledger.lock().acknowledged()
     }
 }
 
@@ -230,7 +227,7 @@ async fn run_failovers(cluster: &Cluster, count: u32, seed: u64) {
         println!("{number}/{count}: {fault}; {} in the log, {:?}", app.acknowledged(), app.abandoned);
     }
     let Application { ledger, abandoned, .. } = app;
-    let mut ledger = ledger.into_inner().expect("not poisoned");
+    let mut ledger = ledger.into_inner();
     let reached_end = read_back(&client, TOPIC, &from, &mut ledger).await.unwrap_or_else(|e| panic!("{e}"));
     let (audit, findings) = ledger.close(reached_end);
     println!("{audit:?}");

@@ -2,7 +2,8 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::io;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::{DedupKey, DedupStore};
 
@@ -29,11 +30,11 @@ impl MemoryStore {
 
 impl DedupStore for MemoryStore {
     async fn contains(&self, key: DedupKey) -> io::Result<bool> {
-        Ok(self.marks.lock().unwrap_or_else(PoisonError::into_inner).keys.contains(&key))
+        Ok(self.marks.lock().keys.contains(&key))
     }
 
     async fn insert(&self, key: DedupKey) -> io::Result<()> {
-        let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut marks = self.marks.lock();
         if marks.keys.insert(key) {
             if marks.oldest_first.len() == self.capacity {
                 let oldest = marks.oldest_first.pop_front().expect("the capacity is not 0");

@@ -35,8 +35,8 @@ mod tests;
 use std::collections::hash_map::{Entry, HashMap};
 use std::future::Future;
 use std::io;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use key::DedupKey;
@@ -113,7 +113,7 @@ impl<S: DedupStore> Dedup<S> {
 
     async fn lock(&self, key: DedupKey) -> KeyLock<'_, S> {
         loop {
-            let mut holder = match self.running.lock().unwrap_or_else(PoisonError::into_inner).entry(key) {
+            let mut holder = match self.running.lock().entry(key) {
                 Entry::Occupied(holder) => holder.get().subscribe(),
                 Entry::Vacant(free) => {
                     free.insert(watch::Sender::new(()));
@@ -134,6 +134,6 @@ struct KeyLock<'a, S> {
 
 impl<S> Drop for KeyLock<'_, S> {
     fn drop(&mut self) {
-        self.dedup.running.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+        self.dedup.running.lock().remove(&self.key);
     }
 }

@@ -104,7 +104,7 @@ async fn a_concurrent_duplicate_waits_and_runs_only_if_the_first_call_fails() {
         finish.send(first_result).unwrap();
         assert_eq!(first.await.is_ok(), first_result.is_ok());
         assert_eq!(second.await.unwrap(), second_result);
-        assert!(dedup.running.lock().unwrap().is_empty());
+        assert!(dedup.running.lock().is_empty());
     }
 }
 

@@ -1,10 +1,11 @@
 //! Sessions live in memory, so a restart of the observer ends them.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use maud::Markup;
+use parking_lot::Mutex;
 use quorate_client::{Client, ConnectError, SecurityConfig};
 use tokio::sync::OnceCell;
 

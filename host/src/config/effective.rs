@@ -1,7 +1,8 @@
 //! The configuration that a running process uses: its own layers, overridden by the cluster settings.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::settings::{ClusterSettings, CLUSTER_SOURCE, LOG_FILTER};
 use quorate_proto::v1::{ConfigValue, DescribeConfigResponse};
 
@@ -23,7 +24,7 @@ impl EffectiveConfig {
     }
 
     fn applied(&self) -> MutexGuard<'_, ClusterSettings> {
-        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+        self.applied.lock()
     }
 
     /// If the settings have changed, sets the log filter and calls `apply` for the other keys. Only then are the new

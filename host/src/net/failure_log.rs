@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quorate_tls::HandshakeError;
 
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -15,7 +15,7 @@ const LINES_MAX: usize = 256;
 
 fn warn(line: String) {
     static LOGGED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
-    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut logged = LOGGED.lock();
     logged.retain(|_, at| at.elapsed() < REPEAT_INTERVAL);
     if logged.len() < LINES_MAX && !logged.contains_key(&line) {
         logged.insert(line.clone(), Instant::now());

@@ -1,9 +1,10 @@
 //! The rights of one call.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::access::{forbidden, AccessPolicy, OwnedResource, PasswordVerifiers, Principal, Resource, Right};
 use quorate_proto::groups::truncate;
 use quorate_proto::refusal::{Reason, Refusal};
@@ -204,6 +205,6 @@ impl Access {
     }
 
     fn granted(&self) -> MutexGuard<'_, Vec<(Right, OwnedResource)>> {
-        self.0.granted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.granted.lock()
     }
 }

@@ -1,9 +1,9 @@
 //! Counts, logs and forwards denials and failed logins. Strangers can cause them, so all but the count is rate-limited.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use quorate_proto::groups::truncate;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::{AuditChain, AuditRecord};
@@ -77,7 +77,7 @@ impl Denials {
     }
 
     pub(super) fn take_receiver(&self) -> Option<mpsc::Receiver<Denial>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).receiver.take()
+        self.state.lock().receiver.take()
     }
 
     /// Ignores refusals for other reasons.
@@ -89,7 +89,7 @@ impl Denials {
         metrics::counter!("quorate_access_denied_total", "reason" => reason.as_str_name()).increment(1);
         let (principal, now) = (printable(principal), Instant::now());
         let caller = (network_of(address.ip()), principal.clone());
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.per_caller.delay(&caller, now).is_some() || state.per_process.delay(&(), now).is_some() {
             state.suppressed += 1;
             return;

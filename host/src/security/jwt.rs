@@ -4,11 +4,12 @@
 //! being reachable.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation};
+use parking_lot::RwLock;
 use quorate_proto::access::Principal;
 use serde::{Deserialize, Serialize};
 
@@ -129,7 +130,7 @@ pub(super) struct JwtVerifier {
 impl JwtVerifier {
     /// Changes whenever the keys do.
     pub(super) fn keys_version(&self) -> u64 {
-        self.keys.read().unwrap_or_else(PoisonError::into_inner).version
+        self.keys.read().version
     }
 
     /// Returns the token's principal, its expiry time and the presence of its key. The error never quotes the token.
@@ -141,7 +142,7 @@ impl JwtVerifier {
         validation.set_required_spec_claims(&["iss", "aud", "sub", "exp"]);
         (validation.validate_nbf, validation.leeway) = (true, NOT_BEFORE_LEEWAY_S);
 
-        let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner);
+        let keys = self.keys.read();
         let is_named = |key: &&Key| header.kid.is_none() || key.id.is_none() || key.id == header.kid;
         let mut result = Err("no key of the issuer matches its `kid` and `alg`");
         for key in keys.keys.iter().filter(is_named).filter(|key| key.algorithms.contains(&header.alg)) {
@@ -182,7 +183,7 @@ fn follow(path: &Path, verifier: &Weak<JwtVerifier>) {
         std::thread::sleep(RELOAD_INTERVAL);
         let Some(verifier) = verifier.upgrade() else { return };
         let problem = KeySet::read(path, verifier.keys_version() + 1).map(|mut new| {
-            let mut keys = verifier.keys.write().unwrap_or_else(PoisonError::into_inner);
+            let mut keys = verifier.keys.write();
             if keys.json != new.json {
                 tracing::info!(keys = new.keys.len(), "reloaded the JWT issuer's keys");
                 for key in &mut new.keys {

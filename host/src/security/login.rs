@@ -1,12 +1,13 @@
 //! Turns a certificate or an `authorization` header into a principal.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use aws_lc_rs::digest::{digest, SHA256};
 use base64::prelude::{Engine, BASE64_STANDARD};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_proto::access::{AccessPolicy, PasswordVerifiers, Principal, UserName};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_tls::{PeerCertificate, Subject};
@@ -218,7 +219,7 @@ impl Logins {
         let (network, failures) = (network_of(address), Arc::clone(&self.failures));
         let by_user = user.map(|user| (network, user.to_owned()));
         let delay = {
-            let (failures, now) = (failures.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+            let (failures, now) = (failures.lock(), Instant::now());
             failures
                 .by_address
                 .delay(&network, now)
@@ -231,7 +232,7 @@ impl Logins {
         let checking = tokio::task::spawn_blocking(move || {
             let result = check();
             if result.is_err() {
-                let (mut failures, now) = (failures.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+                let (mut failures, now) = (failures.lock(), Instant::now());
                 failures.by_address.charge(network, now);
                 by_user.into_iter().for_each(|key| failures.by_user.charge(key, now));
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -12,6 +12,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use metrics_exporter_prometheus::PrometheusHandle;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::refusal::{Reason, Refusal};
 
@@ -31,7 +32,7 @@ pub(super) static RECORDER: OnceLock<PrometheusHandle> = OnceLock::new();
 static EXPORTED: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());
 
 fn exported() -> MutexGuard<'static, BTreeMap<String, usize>> {
-    EXPORTED.lock().unwrap_or_else(PoisonError::into_inner)
+    EXPORTED.lock()
 }
 
 /// Guard that keeps a partition's metrics visible. A series whose first two labels are `topic` and `partition` is

@@ -14,11 +14,11 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use metrics::Unit;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
+use parking_lot::Mutex;
 use quorate_tls::NodeTls;
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;

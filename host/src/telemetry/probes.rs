@@ -2,8 +2,9 @@
 //!
 //! The event loop reports once a second, so a process whose loop hangs fails both probes.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// A process is not ready if its event loop has been silent for this long.
 const READY_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -18,12 +19,12 @@ static LATEST: Mutex<Option<(Instant, Verdict)>> = Mutex::new(None);
 
 /// Says whether the process is ready, or else why not. The event loop must call it about once a second.
 pub fn report_readiness(readiness: Result<(), &'static str>) {
-    *LATEST.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), readiness));
+    *LATEST.lock() = Some((Instant::now(), readiness));
 }
 
 /// `None` if `path` is not a probe.
 pub(super) fn answer(path: &str) -> Option<Verdict> {
-    let latest = *LATEST.lock().unwrap_or_else(PoisonError::into_inner);
+    let latest = *LATEST.lock();
     judge(path, latest.map(|(at, readiness)| (at.elapsed(), readiness)))
 }
 

@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use futures::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use quorate_consensus::envelope::{Envelope, TrafficClass};
 use quorate_proto::control::LastHeard;
@@ -60,7 +61,7 @@ impl FrameQueue {
 
     fn frames(&self) -> MutexGuard<'_, VecDeque<(Frame, usize)>> {
         // Each critical section is a single queue operation, so a poisoned lock still guards a consistent state.
-        self.frames.lock().unwrap_or_else(PoisonError::into_inner)
+        self.frames.lock()
     }
 
     /// Returns false if the frame was dropped while connected.
@@ -94,7 +95,7 @@ impl FrameQueue {
     }
 
     fn set_error(&self, error: Option<String>) {
-        *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = error;
+        *self.last_error.lock() = error;
     }
 }
 
@@ -174,7 +175,7 @@ impl FrameSender {
             connected: self.queue.connected.load(Ordering::Relaxed),
             queued_bytes: self.queue.bytes.load(Ordering::Relaxed),
             dropped: self.queue.dropped.load(Ordering::Relaxed),
-            last_error: self.queue.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            last_error: self.queue.last_error.lock().clone(),
         }
     }
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_consensus::envelope::{TrafficClass, INCARNATION_MAX};
 use quorate_proto::convert::{ConvertError, PROTOCOL_VERSION};
 use quorate_proto::ids::{ClusterId, Incarnation, NodeId};
@@ -52,14 +53,14 @@ struct OpenStream<'a>(&'a Inner, (NodeId, Incarnation));
 
 impl<'a> OpenStream<'a> {
     fn new(inner: &'a Inner, peer: (NodeId, Incarnation)) -> Self {
-        *inner.streams.lock().unwrap_or_else(PoisonError::into_inner).entry(peer).or_default() += 1;
+        *inner.streams.lock().entry(peer).or_default() += 1;
         Self(inner, peer)
     }
 }
 
 impl Drop for OpenStream<'_> {
     fn drop(&mut self) {
-        let mut streams = self.0.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut streams = self.0.streams.lock();
         if let Some(count) = streams.remove(&self.1).filter(|count| *count > 1) {
             streams.insert(self.1, count - 1);
         }
@@ -127,7 +128,7 @@ impl Inner {
 
     /// A newer incarnation of the node that is connected now.
     fn newer(&self, node: NodeId, incarnation: Incarnation) -> Option<Incarnation> {
-        let streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        let streams = self.streams.lock();
         let newest = streams.range((node, incarnation)..=(node, INCARNATION_MAX)).next_back();
         newest.map(|((_, newest), _)| *newest).filter(|newest| *newest > incarnation)
     }

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::sync::{Condvar, Mutex, PoisonError};
+
+use parking_lot::{Condvar, Mutex};
 
 /// How a write that does not fail is carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +106,7 @@ const SHORT_WRITE_BYTES: usize = 7;
 
 impl ScriptedFaults {
     fn with<T>(&self, change: impl FnOnce(&mut Script) -> T) -> T {
-        let mut script = self.script.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut script = self.script.lock();
         let result = change(&mut script);
         self.changed.notify_all();
         result
@@ -155,10 +156,10 @@ impl FaultPolicy for ScriptedFaults {
     }
 
     fn before_flush(&self, _file: &Path) -> io::Result<()> {
-        let mut script = self.script.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut script = self.script.lock();
         script.flushes += 1;
         while script.active.contains(&Fault::Stall) {
-            script = self.changed.wait(script).unwrap_or_else(PoisonError::into_inner);
+            self.changed.wait(&mut script);
         }
         if script.active.contains(&Fault::FlushError) {
             return Err(io::Error::other("injected flush error"));

@@ -6,10 +6,11 @@ use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
 use super::format::{file_number, is_stale_content, lost_records, trim_zeros};
@@ -77,7 +78,7 @@ impl Disk {
         if let Some(cut) = describe_truncation(file, offset as u64, self.recycled)? {
             let (file, kept, dropped, lost) = (file.display(), cut.valid_bytes, cut.dropped_bytes, cut.lost_flushed);
             tracing::warn!(%file, kept, dropped, lost, "write-ahead log: tail truncated");
-            *self.truncation.lock().unwrap_or_else(PoisonError::into_inner) = Some(cut);
+            *self.truncation.lock() = Some(cut);
         }
         Ok(())
     }
@@ -134,7 +135,7 @@ impl WalFileSystem {
     /// Marks the end of recovery, after which I/O errors poison the log. Returns what recovery truncated.
     pub(super) fn finish_recovery(&self) -> Option<TailTruncation> {
         self.0.opening.store(false, Ordering::SeqCst);
-        self.0.truncation.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.truncation.lock().take()
     }
 
     /// Registers the calling thread as the only one that purges.
@@ -159,7 +160,7 @@ impl WalFileSystem {
     /// A rename failed. That file and the later ones keep their names until the next call.
     pub(super) fn rename_purged_before(&self, first: &Path) -> io::Result<()> {
         let is_purged = |path: &Path| path.extension() == first.extension() && path.file_name() < first.file_name();
-        let open = self.0.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = self.0.open.lock();
         let held = open.iter().filter(|(_, handles)| handles.iter().any(|handle| handle.strong_count() > 0));
         let kept: Vec<PathBuf> = held.map(|(path, _)| path).filter(|path| is_purged(path)).cloned().collect();
         drop(open);
@@ -175,7 +176,7 @@ impl WalFileSystem {
 
     fn wrap(&self, path: &Path, fd: Fd) -> LogFile {
         let fd = Arc::new(fd);
-        let mut open = self.0.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.0.open.lock();
         let handles = open.entry(path.into()).or_default();
         handles.retain(|handle| handle.strong_count() > 0);
         handles.push(Arc::downgrade(&fd));
@@ -184,7 +185,7 @@ impl WalFileSystem {
 
     /// Stops tracking `path`, and returns a predicate that is true once all its handles are closed.
     pub(super) fn unused(&self, path: &Path) -> impl Fn() -> bool + Send + 'static {
-        let handles = self.0.open.lock().unwrap_or_else(PoisonError::into_inner).remove(path).unwrap_or_default();
+        let handles = self.0.open.lock().remove(path).unwrap_or_default();
         move || handles.iter().all(|handle| handle.strong_count() == 0)
     }
 }

@@ -8,9 +8,10 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
+use parking_lot::Mutex;
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 use raft_engine::{Config, Engine, RecoveryMode};
 
@@ -63,7 +64,7 @@ fn read(dir: &Path, recycled: bool) -> Result<Recovered, String> {
         ..Config::default()
     };
     let engine = Engine::open_with_file_system(config, Arc::clone(&files)).map_err(|error| error.to_string())?;
-    let tail_cut = files.cut.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let tail_cut = files.cut.lock().take();
     Ok(Recovered {
         groups: groups(&engine)?,
         tail_truncation: tail_cut,
@@ -177,7 +178,7 @@ impl Handle for ReadOnlyFile {
             return Handle::truncate(&*self.fd, offset);
         }
         self.end.store(offset, Ordering::Relaxed);
-        let mut cut = self.cut.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cut = self.cut.lock();
         let found = describe_truncation(&self.path, offset as u64, self.recycled)?;
         *cut = found
             .map(|cut| TailTruncation { file: self.path.canonicalize().unwrap_or(cut.file), ..cut })

@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_consensus::effect::PersistWrite;
 use quorate_proto::time::BootTime;
 
@@ -76,7 +77,7 @@ impl Shared {
 
     fn state(&self) -> MutexGuard<'_, State> {
         // Each critical section is a single queue operation, so a poisoned lock still guards a consistent state.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn submit(&self, requests: impl IntoIterator<Item = WalRequest>) {
@@ -108,7 +109,7 @@ impl Shared {
     pub(super) fn take(&self, max_bytes: usize, timeout: Duration) -> Option<Vec<WalRequest>> {
         let mut state = self.state();
         if state.waiting.is_empty() && !state.stop {
-            state = self.work.wait_timeout(state, timeout).unwrap_or_else(PoisonError::into_inner).0;
+            self.work.wait_for(&mut state, timeout);
         }
         if state.waiting.is_empty() {
             return if state.stop { None } else { Some(Vec::new()) };
@@ -140,7 +141,7 @@ impl Shared {
             if let Some(fetch) = state.fetches.pop_front() {
                 return Some(fetch);
             }
-            state = self.fetch_work.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.fetch_work.wait(&mut state);
         }
     }
 
@@ -155,7 +156,7 @@ impl Shared {
     pub(super) fn stopped_within(&self, timeout: Duration) -> bool {
         let state = self.state();
         let over = |state: &mut State| !state.stop && state.ended.is_none();
-        let (state, _) = self.watch.wait_timeout_while(state, timeout, over).unwrap_or_else(PoisonError::into_inner);
+        self.watch.wait_while_for(&mut state, over, timeout);
         state.stop || state.ended.is_some()
     }
 
@@ -177,7 +178,7 @@ impl Shared {
             if let Some(clean) = state.ended {
                 return clean;
             }
-            state = self.end.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.end.wait(&mut state);
         }
     }
 

@@ -5,10 +5,11 @@ mod routes;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use quorate_host::net::dial;
 use quorate_host::security::Forwarded;
 use quorate_host::tls::NodeTls;

@@ -14,13 +14,14 @@ mod login;
 use std::future::{ready, Future};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use futures::future::BoxFuture;
 use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse};
 use kafka_protocol::ResponseError;
+use parking_lot::Mutex;
 use quorate_host::listen::Accepted;
 use quorate_proto::refusal::Reason;
 use quorate_server::broker::{Caller, REQUEST_OVERHEAD};
@@ -29,13 +30,12 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, ReadHal
 use tokio::sync::mpsc;
 use tokio::time::{timeout, Instant};
 
-use dispatch::Response;
-use login::Login;
-
 use crate::call::{Call, Listener};
 use crate::lock;
 use crate::produce::Producers;
 use crate::wire::{self, BadRequest, Body, Request};
+use dispatch::Response;
+use login::Login;
 
 /// The largest Produce request, in bytes. Clients send at most 1 MiB by default.
 const PRODUCE_FRAME_MAX: usize = 8 << 20;

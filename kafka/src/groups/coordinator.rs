@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use futures::future::join_all;
 use kafka_protocol::ResponseError;
+use parking_lot::Mutex;
 use quorate_proto::groups::{truncate, GroupName, GROUPS_MAX};
 use quorate_proto::v1::MemberDescription;
 use quorate_server::limits::{BytePermit, ByteSemaphore};

@@ -2,9 +2,10 @@
 //! A fetch waits for it, and meanwhile closes connections that have stopped reading their oversize responses.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::byte_semaphore::{BytePermit, ByteSemaphore};
@@ -41,7 +42,7 @@ pub struct OversizePermit {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl OversizePermit {

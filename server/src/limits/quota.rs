@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::time::BootTime;
 
 /// A client may run ahead of its rate by this much.
@@ -77,7 +78,7 @@ impl QuotaAccounts {
 
     /// Returns the principal's account, and creates it if necessary.
     pub fn account(&self, principal: &str, now: BootTime) -> Arc<QuotaAccount> {
-        let mut accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut accounts = self.accounts.lock();
         if let Some(account) = accounts.get(principal) {
             return Arc::clone(account);
         }
@@ -134,7 +135,7 @@ impl QuotaAccount {
 
     /// Locks the state. A change of the quota cancels the debt, so that raising a rate helps at once.
     fn state(&self) -> MutexGuard<'_, State> {
-        let (mut state, quota) = (self.state.lock().unwrap_or_else(PoisonError::into_inner), self.quota.get());
+        let (mut state, quota) = (self.state.lock(), self.quota.get());
         if state.quota != quota {
             (state.quota, state.paid_until) = (quota, BootTime::ZERO);
         }
@@ -274,7 +275,7 @@ mod tests {
         for n in 0..MAX_ACCOUNTS * 3 {
             accounts.account(&n.to_string(), START);
         }
-        assert!(accounts.accounts.lock().unwrap().len() <= MAX_ACCOUNTS + 1);
+        assert!(accounts.accounts.lock().len() <= MAX_ACCOUNTS + 1);
         assert!(accounts.account("owes", START).delay(START).is_some());
         assert!(Arc::ptr_eq(&used, &accounts.account("used", START)));
     }

@@ -5,10 +5,11 @@
 
 use std::collections::VecDeque;
 use std::pin::{pin, Pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio_stream::Stream;
 
@@ -68,7 +69,7 @@ impl<T, E> ResponseQueue<T, E> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<T, E>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn release(&self, state: &mut State<T, E>, cost: u64) {

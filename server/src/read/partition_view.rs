@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use quorate_consensus::node::effect::{AppliedEntry, StoredBatch, View};
 use quorate_consensus::partition::RemoteLog;
 use quorate_proto::control::{Assignment, Role};
@@ -48,7 +49,7 @@ struct CachedBatch {
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+    state.lock()
 }
 
 /// The size limit of all tail caches together. The oldest batches are evicted first, whichever partition they belong
@@ -76,7 +77,7 @@ impl TailCacheBudget {
     }
 
     fn tails(&self) -> MutexGuard<'_, Vec<Weak<Mutex<State>>>> {
-        self.tails.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tails.lock()
     }
 
     /// Frees at least a sixteenth, so that not every append scans all partitions. Call it without holding their locks.
@@ -292,14 +293,14 @@ type ViewsByGroup = BTreeMap<GroupId, Arc<PartitionView>>;
 impl PartitionViews {
     /// Adds a partition, in place of any other replica of its group.
     pub fn insert(&self, view: &Arc<PartitionView>) {
-        let mut names = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.by_name.write();
         let topic = names.entry(view.assignment.topic.clone()).or_default();
         topic.entry(view.assignment.partition.get()).or_default().insert(view.assignment.group, Arc::clone(view));
     }
 
     /// Removes a partition, unless another replica has replaced this one.
     pub fn remove(&self, view: &Arc<PartitionView>) {
-        let mut names = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.by_name.write();
         let Some(topic) = names.get_mut(&view.assignment.topic) else { return };
         let number = view.assignment.partition.get();
         let Some(by_group) = topic.get_mut(&number) else { return };
@@ -314,7 +315,7 @@ impl PartitionViews {
     /// # Errors
     /// `Err(true)` if only the partition is unknown, `Err(false)` if the topic is.
     pub fn find(&self, topic: &str, partition: u32) -> Result<Arc<PartitionView>, bool> {
-        let names = self.by_name.read().unwrap_or_else(PoisonError::into_inner);
+        let names = self.by_name.read();
         let topic = names.get(topic).ok_or(false)?;
         topic.get(&partition).and_then(|by_group| by_group.values().next_back()).cloned().ok_or(true)
     }
@@ -322,9 +323,10 @@ impl PartitionViews {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quorate_proto::ids::{LogIndex, PartitionNo, ReplicaId, TopicId};
     use quorate_proto::time::LogTime;
+
+    use super::*;
 
     fn view_of(limit: u64) -> PartitionView {
         view_in(&TailCacheBudget::new(limit))

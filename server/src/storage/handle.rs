@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_consensus::node::effect::AppliedEntry;
 use quorate_consensus::partition::Digest;
 use quorate_proto::control::Shard;
@@ -91,7 +92,7 @@ impl Queue {
     }
 
     fn buffered(&self) -> MutexGuard<'_, BufferedAppends> {
-        self.buffered.lock().expect("no thread panics while it holds the queue")
+        self.buffered.lock()
     }
 
     /// Sends the buffered appends and then `command`, which preserves the order of each group's calls.

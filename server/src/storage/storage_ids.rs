@@ -4,8 +4,9 @@
 //! gets an ID of its own, so that the replica it replaces stays untouched until it is promoted (protocol M1).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use quorate_proto::control::Assignment;
 use quorate_proto::ids::{GroupId, ReplicaId};
 
@@ -34,7 +35,7 @@ pub struct StorageIds {
 impl StorageIds {
     /// Registers a replica whose data were found at startup.
     pub fn recovered(&self, group: GroupId, replica: ReplicaId, storage_id: GroupId) {
-        let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.write();
         inner.by_replica.insert((group, replica), storage_id);
         inner.owners.insert(storage_id, group);
     }
@@ -42,7 +43,7 @@ impl StorageIds {
     /// Marks IDs whose files the WAL does not know. They are not reused, because the WAL's disk may merely be
     /// unmounted.
     pub fn mark_orphaned(&self, storage_ids: impl IntoIterator<Item = GroupId>) {
-        let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.write();
         inner.orphaned.extend(storage_ids);
     }
 
@@ -50,7 +51,7 @@ impl StorageIds {
     pub fn assign(&self, assignment: &Assignment) -> GroupId {
         let (group, replica) = (assignment.group, assignment.replica);
         let joins = assignment.change.is_some_and(|change| change.add == replica);
-        let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.write();
         inner.current.insert(group, replica);
         let alternatives = (0..64).map(|times| GroupId(JOINED_BIT | (times << RESTART_COUNT_SHIFT) | replica.get()));
         let first = (!joins).then_some(group);
@@ -67,7 +68,7 @@ impl StorageIds {
     /// The ID of the group's hosted replica, or the group ID if there is none.
     #[must_use]
     pub fn current(&self, group: GroupId) -> GroupId {
-        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        let inner = self.inner.read();
         let storage_id = inner.current.get(&group).and_then(|replica| inner.by_replica.get(&(group, *replica)));
         storage_id.copied().unwrap_or(group)
     }
@@ -75,7 +76,7 @@ impl StorageIds {
     /// The ID of this replica, if it is the hosted one.
     #[must_use]
     pub fn hosted(&self, group: GroupId, replica: ReplicaId) -> Option<GroupId> {
-        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        let inner = self.inner.read();
         let current = inner.current.get(&group) == Some(&replica);
         inner.by_replica.get(&(group, replica)).copied().filter(|_| current)
     }
@@ -83,7 +84,7 @@ impl StorageIds {
     /// The group whose hosted replica has this ID. `None` if that replica has been replaced.
     #[must_use]
     pub fn group(&self, storage_id: GroupId) -> Option<GroupId> {
-        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        let inner = self.inner.read();
         let group = *inner.owners.get(&storage_id)?;
         (*inner.by_replica.get(&(group, *inner.current.get(&group)?))? == storage_id).then_some(group)
     }
@@ -91,12 +92,12 @@ impl StorageIds {
     /// The group that this ID belongs to, even if its replica has been replaced or is being deleted.
     #[must_use]
     pub fn owner(&self, storage_id: GroupId) -> Option<GroupId> {
-        self.inner.read().unwrap_or_else(PoisonError::into_inner).owners.get(&storage_id).copied()
+        self.inner.read().owners.get(&storage_id).copied()
     }
 
     /// The files of this ID have been deleted.
     pub fn on_removed(&self, storage_id: GroupId) {
-        let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.write();
         if !inner.by_replica.values().any(|used| *used == storage_id) {
             inner.owners.remove(&storage_id);
         }
@@ -104,7 +105,7 @@ impl StorageIds {
 
     /// Forgets a replica, and returns its ID if it has data.
     pub fn retire(&self, group: GroupId, replica: ReplicaId) -> Option<GroupId> {
-        let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.write();
         if inner.current.get(&group) == Some(&replica) {
             inner.current.remove(&group);
         }

@@ -1,8 +1,9 @@
 //! Executes the leaders' jobs on the object store. Each leader has at most one, which bounds the queue.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quorate_bucket::{BucketError, PartitionFolder};
 use quorate_consensus::node::tiering::{JobFailure, JobResult, Sweep, TieringJob};
 use quorate_host::copy_throttle::CopyThrottle;
@@ -194,8 +195,7 @@ impl JobRunner {
     /// Raises the alarm for a failed job, and describes it for the leader.
     fn report(&self, view: &PartitionView, id: JobId, failure: Failure) -> JobFailure {
         let (error, tail_intact) = (&failure.cause, failure.tail_intact);
-        let (text, mut last_alarm) =
-            (error.to_string(), self.last_alarm.lock().unwrap_or_else(PoisonError::into_inner));
+        let (text, mut last_alarm) = (error.to_string(), self.last_alarm.lock());
         if !still_leads(view, id) {
             // The next leader may have deleted objects that this one still knew.
         } else if error.is_damage() {

@@ -19,8 +19,9 @@ use std::io::{Read, Write};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::thread::{move_into_link_name_space, LinkNameSpaceType};
 
 use crate::cluster::layout::{host_number, NODES};
@@ -231,7 +232,7 @@ impl Networks {
     }
 
     fn relays(&self) -> MutexGuard<'_, BTreeMap<u64, Relay>> {
-        self.relays.lock().unwrap_or_else(PoisonError::into_inner)
+        self.relays.lock()
     }
 
     /// Ends any cut or impairment of the node.

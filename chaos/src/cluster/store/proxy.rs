@@ -3,8 +3,10 @@
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -92,7 +94,7 @@ impl Drop for Proxy {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn serve(&self, client: &TcpStream, server: &[SocketAddr]) -> io::Result<()> {
@@ -127,7 +129,7 @@ impl Shared {
                 ProxyMode::Forward | ProxyMode::HoldPut(_) => return true,
                 ProxyMode::Delay(delay) => break delay,
             }
-            state = self.mode_changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.mode_changed.wait(&mut state);
         };
         drop(state);
         std::thread::sleep(delay);

@@ -1,9 +1,10 @@
 //! Samples the observers' view of the nodes and of the canary topic during a drill, and logs what changes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_client::Client;
 use quorate_proto::v1::{NodeDescription, PartitionDescription};
 use tokio::task::JoinHandle;
@@ -98,7 +99,7 @@ impl Drop for Monitor {
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+    state.lock()
 }
 
 impl State {

@@ -3,9 +3,10 @@
 #![allow(clippy::unwrap_used)] // A panic is how a test fails.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_chaos::cluster::layout::NODES;
 use quorate_chaos::cluster::ClusterView;
 use quorate_client::core::group::dead_letter::DeadLetter;
@@ -162,7 +163,7 @@ async fn handlers_keep_key_order_and_dead_letter_once(client: &Client) {
         let (handle, calls, offset) = (handle.clone(), Arc::clone(&calls), record.offset.get());
         async move {
             tokio::task::yield_now().await;
-            let mut calls = calls.lock().unwrap();
+            let mut calls = calls.lock();
             calls.push(offset);
             if calls.iter().collect::<BTreeSet<_>>().len() == 30 {
                 handle.stop();
@@ -176,7 +177,7 @@ async fn handlers_keep_key_order_and_dead_letter_once(client: &Client) {
         }
     });
     assert_eq!(within("all handlers", run).await, Ok(()));
-    let of_key = |key| calls.lock().unwrap().iter().copied().filter(|offset| offset % 3 == key).collect::<Vec<_>>();
+    let of_key = |key| calls.lock().iter().copied().filter(|offset| offset % 3 == key).collect::<Vec<_>>();
     assert_eq!(of_key(0), [0, 3, 3, 3, 6, 9, 12, 15, 18, 21, 24, 27]);
     assert_eq!(of_key(1), [1, 4, 4, 7, 10, 13, 16, 19, 22, 25, 28]);
     assert_eq!(client.admin().group_lag(topic.name).await, Ok(0));

@@ -1,9 +1,10 @@
 //! Partitions that a consumer cannot read at the moment.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::ids::PartitionNo;
 use quorate_proto::refusal::Refusal;
 
@@ -44,6 +45,6 @@ impl Outages {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionNo, Outage>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -2,11 +2,12 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::stream::{unfold, BoxStream};
 use futures::{Stream, StreamExt};
+use parking_lot::Mutex;
 use quorate_proto::ids::{PartitionNo, TopicId};
 use quorate_proto::refusal::Refusal;
 use tokio::sync::broadcast::error::RecvError;
@@ -42,7 +43,7 @@ impl GroupHandle {
     /// The consumer never waits for it: beyond 4 096 unread events, the oldest become [`GroupEvent::Missed`].
     #[must_use]
     pub fn events(&self) -> GroupEvents {
-        let mut kept = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.events.lock();
         let later = kept.resubscribe();
         let receive = |mut events: Receiver<GroupEvent>| async move {
             match events.recv().await {

@@ -1,10 +1,11 @@
 //! The core behind a mutex, shared by the application's handles and the driver.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use futures::FutureExt;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::ids::{Ticket, TopicId};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
@@ -65,7 +66,7 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Changes the state, and wakes the tasks that may have something to do afterwards.

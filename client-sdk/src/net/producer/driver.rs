@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::SelectAll;
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use quorate_proto::access::Right;
 use quorate_proto::ids::NodeId;
 use quorate_proto::refusal::{Reason, Refusal};
@@ -91,7 +92,7 @@ impl Mailbox {
 
     /// Queues a command, or returns it if the producer is closed. Wakes the driver once per burst.
     pub(crate) fn push(&self, command: Command) -> Result<(), Command> {
-        let mut inbox = self.inbox.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inbox = self.inbox.lock();
         if inbox.closed {
             return Err(command);
         }
@@ -107,7 +108,7 @@ impl Mailbox {
 
     /// Rejects further commands and drops the queued ones.
     fn close(&self) {
-        let mut inbox = self.inbox.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inbox = self.inbox.lock();
         inbox.closed = true;
         let left = std::mem::take(&mut inbox.commands);
         drop(inbox);
@@ -117,7 +118,7 @@ impl Mailbox {
     }
 
     fn take(&self, into: &mut Vec<Command>) {
-        let mut inbox = self.inbox.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inbox = self.inbox.lock();
         inbox.woken = false;
         std::mem::swap(&mut inbox.commands, into);
     }
@@ -367,7 +368,7 @@ impl Driver {
             self.mailbox.byte_permits.add_permits(bytes);
             let totals = self.core.stats();
             self.telemetry.record_stats(&totals);
-            *self.mailbox.stats.lock().unwrap_or_else(PoisonError::into_inner) = totals;
+            *self.mailbox.stats.lock() = totals;
         }
         self.finish_flushes();
         self.telemetry.buffered.set(self.core.buffered_bytes() as f64);
@@ -436,7 +437,7 @@ impl Driver {
     fn finish(mut self, report: Option<oneshot::Sender<ProducerStats>>) {
         self.finish_flushes();
         let totals = self.core.stats();
-        *self.mailbox.stats.lock().unwrap_or_else(PoisonError::into_inner) = totals;
+        *self.mailbox.stats.lock() = totals;
         if self.abandoned > 0 {
             let (topic, records) = (&self.topic.name, self.abandoned);
             tracing::warn!(%topic, records, "producer stopped; abandoning its buffered records");

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Once, PoisonError};
+use std::sync::{Arc, Once};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
@@ -376,7 +376,7 @@ impl Producer {
     /// Returns the outcome counts so far.
     #[must_use]
     pub fn stats(&self) -> ProducerStats {
-        *self.mailbox.stats.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.mailbox.stats.lock()
     }
 
     /// Flushes for at most `timeout`, abandons the remaining records and returns the final counts. The

@@ -1,12 +1,13 @@
 //! [`Channel`]: adds the credentials to every call, and reacts to their refusal.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use http_body_util::{BodyStream, StreamBody};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::refusal::{Reason, Refusal};
 use tokio::time::Instant;
 use tonic::body::Body;
@@ -46,7 +47,7 @@ impl Login {
     }
 
     fn lockouts(&self) -> MutexGuard<'_, Lockouts> {
-        self.lockouts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lockouts.lock()
     }
 }
 

@@ -1,12 +1,13 @@
 //! Caches the token of a file or a provider, and renews it.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
 use futures::future::{BoxFuture, Shared};
 use futures::FutureExt;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::refusal::{Reason, Refusal};
 use tokio::time::Instant;
 use tonic::codegen::http::HeaderValue;
@@ -125,7 +126,7 @@ impl Tokens {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::batch::StoredBatchView;
 use quorate_proto::hash::payload_hash;
 use quorate_proto::ids::{ClusterId, NodeId, ProducerId, TopicId};
@@ -91,7 +92,7 @@ impl FakeCluster {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no test panics while it holds it")
+        self.state.lock()
     }
 
     /// Kills a server, closing its listener and connections.
@@ -132,7 +133,7 @@ struct Node {
 
 impl Node {
     fn lead(&self) -> Result<MutexGuard<'_, State>, Refusal> {
-        let state = self.state.lock().expect("no test panics while it holds it");
+        let state = self.state.lock();
         if state.leader == self.node {
             return Ok(state);
         }
@@ -204,7 +205,7 @@ impl log_server::Log for Node {
     ) -> Result<Response<Self::PublishStream>, Status> {
         let node = Self { node: self.node, state: Arc::clone(&self.state), changed: self.changed.clone() };
         let answers = request.into_inner().filter_map(move |request| {
-            let silence = node.state.lock().expect("no test panics while it holds it").dropped_responses;
+            let silence = node.state.lock().dropped_responses;
             let answer = match silence {
                 Some(DroppedResponse::Lost) => None,
                 _ => Some(request.map(|request| handle_publish(&node, request))),
@@ -284,7 +285,7 @@ struct Observer {
 }
 
 fn routes_snapshot(state: &Mutex<State>, version: u64) -> v1::Routes {
-    let state = state.lock().expect("no test panics while it holds it");
+    let state = state.lock();
     let node = |(id, address): (&u64, &SocketAddr)| v1::Node {
         kafka_address: String::new(),
         id: *id,
@@ -404,7 +405,7 @@ impl admin_server::Admin for Observer {
             return Err(status(Refusal::new(Reason::NotLeader, "this observer does not lead", "", "ask the leader")));
         }
         let request = request.into_inner();
-        let mut state = self.state.lock().expect("no test panics while it holds it");
+        let mut state = self.state.lock();
         state.created.push(request.topic.clone());
         let name = request.topic;
         Ok(Response::new(v1::TopicDescription { name, partitions: request.partitions, ..Default::default() }))

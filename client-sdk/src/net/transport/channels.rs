@@ -1,9 +1,10 @@
 //! HTTP/2 connections, one per purpose and address, so that a slow consumer cannot delay publish receipts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_proto::v1::log_client::LogClient;
 use quorate_proto::v1::offsets_client::OffsetsClient;
 use tonic::transport::Endpoint;
@@ -55,20 +56,19 @@ impl Channels {
 
     /// Records the addresses that an observer's name resolves to.
     pub(crate) fn set_addresses(&self, name: &str, addresses: &BTreeSet<String>) {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         names.retain(|_, known| known != name);
         names.extend(addresses.iter().map(|address| (address.clone(), name.to_owned())));
     }
 
     /// Returns the connection to `address`. Fails if the address is not of the form `host:port`.
     pub(crate) fn get(&self, purpose: Purpose, address: &str) -> Result<Channel, String> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         if let Some(channel) = open.get(&(purpose, address.to_owned())) {
             return Ok(channel.clone());
         }
         let (names, dialled) = (Arc::clone(&self.names), address.to_owned());
-        let server_name =
-            move || names.lock().unwrap_or_else(PoisonError::into_inner).get(&dialled).unwrap_or(&dialled).clone();
+        let server_name = move || names.lock().get(&dialled).unwrap_or(&dialled).clone();
         let adjust = |endpoint: Endpoint| {
             endpoint
                 .http2_keep_alive_interval(KEEP_ALIVE)

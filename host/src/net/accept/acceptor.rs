@@ -11,10 +11,11 @@ use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quorate_tls::NodeTls;
 use rustix::process::{getrlimit, Resource};
 use tokio::net::TcpListener;
@@ -89,7 +90,7 @@ impl ConnectionUsage {
     /// The limit, if it has caused a connection to be closed within the last 10 s.
     #[must_use]
     pub fn limit_reached(&self) -> Option<u64> {
-        let reached = *self.0.reached.lock().unwrap_or_else(PoisonError::into_inner);
+        let reached = *self.0.reached.lock();
         reached.filter(|(_, at)| at.elapsed() < LIMIT_REPORTED_FOR).map(|(limit, _)| limit)
     }
 }
@@ -230,7 +231,7 @@ async fn accept(listener: TcpListener, limit: impl Fn() -> u64, usage: Connectio
         if is_full {
             tracing::warn!(listener = name, limit, "connection limit reached; raise the limit on open files");
             metrics::counter!("quorate_connections_refused_total", "listener" => name).increment(1);
-            *usage.0.reached.lock().unwrap_or_else(PoisonError::into_inner) = Some((limit, Instant::now()));
+            *usage.0.reached.lock() = Some((limit, Instant::now()));
         }
         if is_full || (is_tls && newcomers.has_at_least(UNAUTHENTICATED_MAX)) {
             if !newcomers.evict().await {

@@ -1,9 +1,9 @@
 //! Tests of the transport over loopback connections.
 
 use std::net::SocketAddr;
-use std::sync::Mutex;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use protobuf::Message as _;
 use quorate_consensus::envelope::{Forwarded, ForwardedPublish, ForwardedResponse};
 use quorate_proto::control::{
@@ -46,13 +46,13 @@ struct State {
 
 impl Inbox {
     fn with<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let result = change(&mut self.state.lock().unwrap());
+        let result = change(&mut self.state.lock());
         self.changed.notify_one();
         result
     }
 
     async fn until(&self, condition: impl Fn(&State) -> bool) {
-        while !condition(&self.state.lock().unwrap()) {
+        while !condition(&self.state.lock()) {
             self.changed.notified().await;
         }
     }
@@ -91,9 +91,9 @@ impl SnapshotStaging for TestStaging {
         Ok(Box::new(self.clone()))
     }
     fn staged(&self, _: NodeId, _: &Envelope) -> Result<ExistingParts, String> {
-        let parts = self.0.lock().unwrap();
+        let parts = self.0.lock();
         let there = parts.iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect();
-        Ok(ExistingParts { received: there, local: self.3.lock().unwrap().clone() })
+        Ok(ExistingParts { received: there, local: self.3.lock().clone() })
     }
 }
 
@@ -102,14 +102,14 @@ impl StagedSnapshot for TestStaging {
         if part == "unwanted" {
             return Err("no such part".into());
         }
-        let mut parts = self.0.lock().unwrap();
+        let mut parts = self.0.lock();
         let held: usize = parts.iter().map(|(_, bytes)| bytes.len()).sum();
-        if self.1.lock().unwrap().take_if(|limit| held >= *limit).is_some() {
+        if self.1.lock().take_if(|limit| held >= *limit).is_some() {
             return Err(format!("{BUSY}: enough for now"));
         }
         let known = parts.iter().find(|(name, _)| name == part).map_or(0, |(_, bytes)| bytes.len() as u64);
         assert_eq!(offset, known, "chunks arrive once and in order");
-        *self.2.lock().unwrap() += data.len();
+        *self.2.lock() += data.len();
         match parts.last_mut() {
             Some((name, bytes)) if name == part => bytes.extend_from_slice(&data),
             _ => parts.push((part.to_owned(), data.to_vec())),
@@ -294,7 +294,7 @@ fn frames_arrive_in_order_one_per_class_and_flush() {
         a.transport.flush();
         a.transport.flush();
         b.inbox.until(|state| state.envelopes.len() == 200).await;
-        let state = b.inbox.state.lock().unwrap();
+        let state = b.inbox.state.lock();
         for class in [TrafficClass::Bulk, TrafficClass::Control] {
             let indexes: Vec<_> =
                 state.envelopes.iter().filter(|(_, l, _)| *l == class).map(|e| e.2.message.index).collect();
@@ -340,7 +340,7 @@ fn a_peer_of_another_cluster_or_an_older_incarnation_is_refused_with_a_reason() 
         older.peers(&[(2, b.address)]);
         let error = older.refused().await;
         assert!(error.contains("STALE_INCARNATION"), "{error}");
-        assert!(b.inbox.state.lock().unwrap().envelopes.is_empty());
+        assert!(b.inbox.state.lock().envelopes.is_empty());
         drop(exit);
         older.connected().await;
 
@@ -361,7 +361,7 @@ fn an_envelope_of_another_incarnation_closes_the_stream() {
         a.transport.send(NodeId(2), TrafficClass::Control, Box::new(forged));
         a.transport.flush();
         a.inbox.until(|state| !state.lost.is_empty()).await;
-        assert!(b.inbox.state.lock().unwrap().envelopes.is_empty());
+        assert!(b.inbox.state.lock().envelopes.is_empty());
     });
 }
 
@@ -404,7 +404,7 @@ fn a_peer_that_answers_garbage_is_not_connected_to() {
         a.peers(&[(2, address)]);
         a.refused().await;
         assert!(a.transport.status().iter().all(|class| !class.connected));
-        assert!(a.inbox.state.lock().unwrap().lost.is_empty(), "never connected, hence not lost");
+        assert!(a.inbox.state.lock().lost.is_empty(), "never connected, hence not lost");
         garbage.abort();
     });
 }
@@ -476,7 +476,7 @@ fn backpressure_bounds_memory_and_does_not_delay_control_traffic() {
             tokio::task::yield_now().await;
             assert!(bulk(&a).queued_bytes <= a.config.bulk_queue_bytes);
         }
-        assert_eq!(a.inbox.state.lock().unwrap().lost, [NodeId(2)]);
+        assert_eq!(a.inbox.state.lock().lost, [NodeId(2)]);
         // Only the 8 MiB window, the receiver's current frame and the queue can hold data.
         assert!(index < 64, "{index} MiB were buffered");
         a.transport.send(NodeId(2), TrafficClass::Control, Box::new(envelope(9)));
@@ -501,7 +501,7 @@ fn a_stream_without_a_hello_is_refused() {
         let mut acks = client.control(tokio_stream::iter([frame])).await.unwrap().into_inner();
         let ack: FrameAck = acks.message().await.unwrap().unwrap();
         assert!(ack.error.contains("no hello"), "{}", ack.error);
-        assert!(b.inbox.state.lock().unwrap().envelopes.is_empty());
+        assert!(b.inbox.state.lock().envelopes.is_empty());
     });
 }
 

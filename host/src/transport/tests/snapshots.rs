@@ -31,11 +31,11 @@ fn a_snapshot_arrives_with_all_its_parts() {
         let envelope = snapshot_envelope(data);
         a.transport.send_snapshot(NodeId(2), envelope.clone(), move || Ok(parts));
         a.inbox.until(|state| !state.sent.is_empty()).await;
-        assert_eq!(a.inbox.state.lock().unwrap().sent, [(ReplicaId(12), true)]);
+        assert_eq!(a.inbox.state.lock().sent, [(ReplicaId(12), true)]);
         let received = b.inbox.with(|state| state.envelopes.pop()).unwrap();
         assert_eq!(received, (NodeId(1), TrafficClass::Snapshot, envelope));
         let expected = vec![("segment/0".to_owned(), segment), ("keys".to_owned(), b"k".to_vec())];
-        assert_eq!(*b.staging.0.lock().unwrap(), expected);
+        assert_eq!(*b.staging.0.lock(), expected);
     });
 }
 
@@ -52,8 +52,8 @@ fn a_snapshot_that_fails_is_reported_and_not_delivered() {
         a.transport.send_snapshot(NodeId(2), snapshot_envelope(vec![]), move || Ok(too_short));
         a.transport.send(NodeId(44), TrafficClass::Snapshot, Box::new(snapshot_envelope(vec![])));
         a.inbox.until(|state| state.sent.len() == 3).await;
-        assert!(a.inbox.state.lock().unwrap().sent.iter().all(|(_, ok)| !ok));
-        assert!(b.inbox.state.lock().unwrap().envelopes.is_empty());
+        assert!(a.inbox.state.lock().sent.iter().all(|(_, ok)| !ok));
+        assert!(b.inbox.state.lock().envelopes.is_empty());
     });
 }
 
@@ -66,14 +66,14 @@ fn an_interrupted_snapshot_resumes_where_it_stopped() {
         let keys = vec![7; 500_000];
         let file = |content: &[u8]| PartSource::File { file: file_with(content), len: content.len() as u64 };
         let parts = vec![SnapshotPart::new("segment/0", file(&segment)), SnapshotPart::new("keys/0", file(&keys))];
-        *b.staging.1.lock().unwrap() = Some(1_000_000);
+        *b.staging.1.lock() = Some(1_000_000);
         a.transport.send_snapshot(NodeId(2), snapshot_envelope(vec![1; 1_000]), move || Ok(parts));
         a.inbox.until(|state| !state.sent.is_empty()).await;
-        assert_eq!(a.inbox.state.lock().unwrap().sent, [(ReplicaId(12), true)]);
-        assert!(b.staging.1.lock().unwrap().is_none(), "the transfer was interrupted once");
-        assert_eq!(*b.staging.2.lock().unwrap(), segment.len() + keys.len(), "no byte was sent twice");
-        assert_eq!(*b.staging.0.lock().unwrap(), [("segment/0".to_owned(), segment), ("keys/0".to_owned(), keys)]);
-        assert_eq!(b.inbox.state.lock().unwrap().envelopes.len(), 1);
+        assert_eq!(a.inbox.state.lock().sent, [(ReplicaId(12), true)]);
+        assert!(b.staging.1.lock().is_none(), "the transfer was interrupted once");
+        assert_eq!(*b.staging.2.lock(), segment.len() + keys.len(), "no byte was sent twice");
+        assert_eq!(*b.staging.0.lock(), [("segment/0".to_owned(), segment), ("keys/0".to_owned(), keys)]);
+        assert_eq!(b.inbox.state.lock().envelopes.len(), 1);
     });
 }
 
@@ -93,7 +93,7 @@ fn a_new_snapshot_cancels_the_previous_one_for_the_same_replica() {
             // Unblock the first transfer, which must have been cancelled.
             let _ = go_on.send(());
         }
-        assert_eq!(a.inbox.state.lock().unwrap().sent, [(ReplicaId(12), true); 2]);
+        assert_eq!(a.inbox.state.lock().sent, [(ReplicaId(12), true); 2]);
         let came = b.inbox.with(|state| std::mem::take(&mut state.envelopes));
         let came: Vec<Vec<u8>> = came.iter().map(|(.., e)| e.message.get_snapshot().data.to_vec()).collect();
         assert_eq!(came, [[2], [3]]);
@@ -106,7 +106,7 @@ fn parts_with_matching_fingerprints_are_skipped() {
         let (mut a, b) = (Node::start(1), Node::start(2));
         a.peers(&[(2, b.address)]);
         let known = [("segment/0", "alike"), ("segment/9", "other"), ("segment/18", "")];
-        *b.staging.3.lock().unwrap() = known.map(|(name, proof)| (name.to_owned(), Bytes::from(proof))).to_vec();
+        *b.staging.3.lock() = known.map(|(name, proof)| (name.to_owned(), Bytes::from(proof))).to_vec();
         let part = |name: &str, proof: &'static str| SnapshotPart {
             fingerprint: Bytes::from(proof),
             ..SnapshotPart::new(name, PartSource::Bytes(Bytes::from_static(b"bytes")))
@@ -114,7 +114,7 @@ fn parts_with_matching_fingerprints_are_skipped() {
         let parts = vec![part("segment/0", "alike"), part("segment/9", "own"), part("segment/18", "")];
         a.transport.send_snapshot(NodeId(2), snapshot_envelope(vec![]), move || Ok(parts));
         a.inbox.until(|state| !state.sent.is_empty()).await;
-        let came: Vec<String> = b.staging.0.lock().unwrap().iter().map(|(name, _)| name.clone()).collect();
+        let came: Vec<String> = b.staging.0.lock().iter().map(|(name, _)| name.clone()).collect();
         assert_eq!(came, ["segment/9", "segment/18"]);
     });
 }
@@ -145,6 +145,6 @@ fn a_damaged_chunk_ends_the_snapshot() {
         let mut client = link.connect().await.unwrap();
         let done = client.snapshot(tokio_stream::iter([first, damaged, last])).await.unwrap().into_inner();
         assert!(done.error.contains("CORRUPT"), "{}", done.error);
-        assert!(b.inbox.state.lock().unwrap().envelopes.is_empty());
+        assert!(b.inbox.state.lock().envelopes.is_empty());
     });
 }

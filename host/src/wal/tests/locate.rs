@@ -8,7 +8,7 @@ struct Counting(Mutex<usize>);
 
 impl FaultPolicy for Counting {
     fn after_read(&self, _: &Path, bytes: &mut [u8]) -> std::io::Result<()> {
-        *self.0.lock().unwrap() += bytes.len();
+        *self.0.lock() += bytes.len();
         Ok(())
     }
 }
@@ -37,6 +37,6 @@ fn recovery_reads_a_shared_record_only_once() {
         assert!(log.group(group).entries == expected, "group {group}");
         written += expected.len() * payload.len();
     }
-    let read = *disk.0.lock().unwrap();
+    let read = *disk.0.lock();
     assert!(read < 2 * written, "{read} bytes were read of {written}");
 }

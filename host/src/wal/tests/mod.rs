@@ -11,8 +11,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{channel, Receiver, Sender};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use quorate_consensus::replica::encode_meta;
 use quorate_proto::ids::Term;
 use raft::eraftpb::ConfState;
@@ -41,19 +41,19 @@ enum Event {
 
 impl WalListener for Channel {
     fn completed(&self, notices: Vec<WalNotice>) {
-        let _ = self.0.lock().unwrap().send(Event::Done(notices));
+        let _ = self.0.lock().send(Event::Done(notices));
     }
     fn poisoned(&self, reason: &str) {
-        let _ = self.0.lock().unwrap().send(Event::Poisoned(reason.into()));
+        let _ = self.0.lock().send(Event::Poisoned(reason.into()));
     }
     fn disk_full(&self) {
-        let _ = self.0.lock().unwrap().send(Event::Full);
+        let _ = self.0.lock().send(Event::Full);
     }
     fn damaged(&self, what: &str) {
-        let _ = self.0.lock().unwrap().send(Event::Damaged(what.into()));
+        let _ = self.0.lock().send(Event::Damaged(what.into()));
     }
     fn hung(&self, _since: Duration) {
-        let _ = self.0.lock().unwrap().send(Event::Hung);
+        let _ = self.0.lock().send(Event::Hung);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Purging of old files.
 
-use std::sync::{Condvar, MutexGuard};
+use parking_lot::{Condvar, MutexGuard};
 
 use super::*;
 
@@ -98,7 +98,7 @@ struct CorruptReads(Mutex<bool>);
 
 impl FaultPolicy for CorruptReads {
     fn after_read(&self, file: &Path, bytes: &mut [u8]) -> std::io::Result<()> {
-        if *self.0.lock().unwrap() && file.ends_with(FIRST) {
+        if *self.0.lock() && file.ends_with(FIRST) {
             let middle = bytes.len() / 2;
             bytes.get_mut(middle).into_iter().for_each(|byte| *byte ^= 1);
         }
@@ -127,7 +127,7 @@ fn damage_that_blocks_purging_is_reported() {
         }
     };
     assert!(report.contains("cannot be read"), "{report}");
-    *disk.0.lock().unwrap() = false;
+    *disk.0.lock() = false;
     write_until_gone(&mut log, &path, 2, next, FIRST);
 }
 
@@ -184,17 +184,19 @@ impl PausedPurge {
     const AFTER: usize = 1 << 20;
 
     fn until(&self, reached: impl Fn(&PauseState) -> bool) -> MutexGuard<'_, PauseState> {
-        self.changed.wait_while(self.state.lock().unwrap(), |state| !reached(state)).unwrap()
+        let mut state = self.state.lock();
+        self.changed.wait_while(&mut state, |state| !reached(state));
+        state
     }
 }
 
 impl FaultPolicy for PausedPurge {
     fn before_write(&self, file: &Path, bytes: usize) -> std::io::Result<WriteAs> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         if file.extension().is_some_and(|extension| extension == "rewrite") {
             state.copied += bytes;
             self.changed.notify_all();
-            drop(self.changed.wait_while(state, |state| state.copied > Self::AFTER && !state.resumed).unwrap());
+            self.changed.wait_while(&mut state, |state| state.copied > Self::AFTER && !state.resumed);
         } else if state.resumed {
             state.before_the_write = state.before_the_write.or(Some(state.copied));
         }
@@ -217,10 +219,10 @@ fn a_write_that_replaces_entries_waits_for_one_copy_and_not_for_a_whole_purge() 
     while log.wal.flush_age().is_none() {
         std::thread::yield_now();
     }
-    disk.state.lock().unwrap().resumed = true;
+    disk.state.lock().resumed = true;
     disk.changed.notify_all();
     log.wait_for(|notice| matches!(notice, WalNotice::Persisted { group: GroupId(2), id: PersistId(7), .. }));
-    let copied = disk.state.lock().unwrap().before_the_write.unwrap();
+    let copied = disk.state.lock().before_the_write.unwrap();
     assert!(copied < 2 * PausedPurge::AFTER, "{copied} bytes were copied first");
 }
 

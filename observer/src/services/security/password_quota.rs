@@ -2,9 +2,9 @@
 //! audited and sent to every node.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::access::UserName;
 use quorate_proto::refusal::{Reason, Refusal};
 
@@ -30,7 +30,7 @@ impl PasswordQuota {
     }
 
     fn current(&self, now: Instant) -> MutexGuard<'_, BTreeMap<UserName, (Instant, u32)>> {
-        let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut windows = self.0.lock();
         windows.retain(|_, (end, _)| *end > now);
         windows
     }

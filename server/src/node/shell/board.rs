@@ -1,7 +1,8 @@
 //! The status that each shard leaves for the primary, which drains the node, throttles reads and exports the metrics.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_consensus::node::shards::LogTrust;
 use quorate_consensus::node::NodeStatus;
 use quorate_proto::control::Shard;
@@ -41,12 +42,12 @@ impl StatusBoard {
     }
 
     pub fn of(&self, shard: Shard) -> MutexGuard<'_, ShardStatus> {
-        self.0[shard.index()].lock().unwrap_or_else(PoisonError::into_inner)
+        self.0[shard.index()].lock()
     }
 
     /// Locks one status after the other.
     pub fn all(&self) -> impl Iterator<Item = MutexGuard<'_, ShardStatus>> {
-        self.0.iter().map(|status| status.lock().unwrap_or_else(PoisonError::into_inner))
+        self.0.iter().map(|status| status.lock())
     }
 
     /// The state of the whole node.

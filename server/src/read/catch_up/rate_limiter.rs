@@ -1,8 +1,8 @@
 //! A FIFO rate limiter in bytes per second. The rate may change while callers wait.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::time::BootTime;
 
 /// Unused budget accumulates for this long, because timers fire late. It also sizes one response.
@@ -39,7 +39,7 @@ impl RateLimiter {
 
     /// Locks the state and advances it to `now`.
     fn state(&self, now: BootTime) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let served = state.granted.saturating_add(bytes_in(state.rate, now.since(state.updated_at)));
         state.granted = served.min(state.requested.saturating_add(bytes_in(state.rate, BURST)));
         state.updated_at = state.updated_at.max(now);
@@ -85,7 +85,7 @@ impl RateLimiter {
     /// Bytes requested since the start.
     #[cfg(test)]
     pub fn requested(&self) -> u64 {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).requested
+        self.state.lock().requested
     }
 }
 

@@ -1,10 +1,11 @@
 //! The threads that read segments. Waiting fetches come first, then read-ahead.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::{counter, gauge, Counter, Gauge};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_host::clock::Clock;
 use quorate_proto::ids::{GroupId, Offset};
 use quorate_proto::time::BootTime;
@@ -101,16 +102,16 @@ impl Shared {
     }
 
     pub fn readers(&self) -> MutexGuard<'_, Readers> {
-        self.readers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.readers.lock()
     }
 
     fn jobs(&self) -> MutexGuard<'_, Jobs> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.jobs.lock()
     }
 
     /// Reads from the cache. Runs on a client thread, so it never waits for the lock.
     pub fn read_cached(&self, group: GroupId, offset: Offset, max: ReadLimit) -> Option<BatchRead> {
-        let (found, ahead) = self.readers.try_lock().ok()?.read_cached(group, offset, max, self.clock.now())?;
+        let (found, ahead) = self.readers.try_lock()?.read_cached(group, offset, max, self.clock.now())?;
         self.metrics.hits.increment(1);
         self.read_ahead(ahead);
         Some(found)
@@ -118,7 +119,7 @@ impl Shared {
 
     /// The length of the first block that a read would return, if known. Never waits for the lock.
     pub fn next_block(&self, group: GroupId, offset: Offset) -> Option<u64> {
-        Some(self.readers.try_lock().ok()?.next_block(group, offset)?.length())
+        Some(self.readers.try_lock()?.next_block(group, offset)?.length())
     }
 
     pub fn submit(&self, request: ReadRequest) {
@@ -197,7 +198,7 @@ impl Shared {
             if let Some(reader) = jobs.ahead.pop_front() {
                 return Some(Job::ReadAhead(reader));
             }
-            jobs = self.work.wait_timeout(jobs, SWEEP_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
+            self.work.wait_for(&mut jobs, SWEEP_INTERVAL);
         }
     }
 
@@ -257,7 +258,7 @@ impl Shared {
                 }
             }
             match need {
-                Need::InFlight => readers = self.loaded.wait(readers).unwrap_or_else(PoisonError::into_inner),
+                Need::InFlight => self.loaded.wait(&mut readers),
                 Need::Segment(offset) => {
                     drop(readers);
                     let Some(segment) = self.storage.segment(request.group, offset)? else { return Ok(None) };

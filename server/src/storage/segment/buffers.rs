@@ -1,8 +1,9 @@
 //! A pool of block buffers. Allocating a fresh one would cost as much as reading into it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 /// The most buffers that the pool keeps.
 const MAX_POOLED: usize = 32;
@@ -22,7 +23,7 @@ impl BufferPool {
     pub(crate) fn take(&self, length: usize) -> Vec<u8> {
         // The cache accounts for blocks by their length, so the capacity must not be much larger.
         let fits = |buffer: &Vec<u8>| (length..=length + length / SLACK_DIVISOR).contains(&buffer.capacity());
-        let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free = self.free.lock();
         let used = free.iter().rposition(fits).map(|at| free.remove(at));
         drop(free);
         let mut buffer = used.unwrap_or_else(|| Vec::with_capacity(length + length / SLACK_DIVISOR / 2));
@@ -38,7 +39,7 @@ impl BufferPool {
 
     /// Frees all pooled buffers.
     pub fn clear(&self) {
-        self.free.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.free.lock().clear();
     }
 }
 
@@ -56,7 +57,7 @@ impl AsRef<[u8]> for PooledBuffer {
 impl Drop for PooledBuffer {
     fn drop(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
-        let mut free = self.pool.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free = self.pool.free.lock();
         if bytes.capacity() <= MAX_POOLED_BYTES {
             free.push(bytes);
         }
@@ -79,12 +80,12 @@ mod tests {
         let lent = buffers.lend(memory);
         let slice = lent.slice(1..3);
         drop(lent);
-        assert_eq!((&slice[..], buffers.free.lock().unwrap().len()), (&b"lo"[..], 0));
+        assert_eq!((&slice[..], buffers.free.lock().len()), (&b"lo"[..], 0));
         drop(slice);
         assert!(buffers.take(50).capacity() < 60, "a small block does not get a large buffer");
         let again = buffers.take(98);
         assert_eq!((again.as_ptr(), again.len()), (place, 98));
         drop(buffers.lend(vec![0; MAX_POOLED_BYTES + 1]));
-        assert!(buffers.free.lock().unwrap().is_empty(), "large buffers are not pooled");
+        assert!(buffers.free.lock().is_empty(), "large buffers are not pooled");
     }
 }

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_consensus::envelope::Envelope;
 use quorate_host::space::free_bytes;
 use quorate_host::transport::{
@@ -86,14 +87,14 @@ impl IncomingTransfers {
     /// The storage IDs that are receiving a snapshot, with the bytes received.
     #[must_use]
     pub fn bytes(&self) -> Vec<(GroupId, u64)> {
-        let active = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let active = self.0.lock();
         active.iter().map(|(storage_id, receiving)| (*storage_id, receiving.received.load(Ordering::Relaxed))).collect()
     }
 
     /// Reserves disk space for the remainder of a snapshot. On failure, returns the bytes that the other transfers
     /// need.
     fn reserve(&self, storage_id: GroupId, missing: u64, free: u64) -> Result<(), u64> {
-        let mut active = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut active = self.0.lock();
         let others: u64 =
             active.iter().filter(|(other, _)| **other != storage_id).map(|(_, other)| other.missing()).sum();
         let fits = free >= missing.saturating_add(others);
@@ -110,7 +111,7 @@ impl IncomingTransfers {
     /// Claims the right to receive from the leader of `term`. `None`: another transfer is running. If its term is lower
     /// it is cancelled, and the next attempt succeeds.
     fn try_acquire(&self, storage_id: GroupId, term: u64) -> Option<TransferGuard> {
-        let mut active = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut active = self.0.lock();
         if let Some(other) = active.get(&storage_id) {
             if other.term < term {
                 other.superseded.store(true, Ordering::Relaxed);
@@ -153,7 +154,7 @@ struct TransferGuard {
 
 impl Drop for TransferGuard {
     fn drop(&mut self) {
-        self.transfers.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.storage_id);
+        self.transfers.0.lock().remove(&self.storage_id);
     }
 }
 
@@ -182,7 +183,7 @@ impl SnapshotReceiver {
 
     /// The local segments that a snapshot need not send. Empty if the replica is damaged.
     fn reusable_segments(&self, storage_id: GroupId) -> ReusableSegments {
-        let reuse_failed = self.reuse_failed.lock().unwrap_or_else(PoisonError::into_inner).contains(&storage_id);
+        let reuse_failed = self.reuse_failed.lock().contains(&storage_id);
         (!reuse_failed).then(|| self.storage.reusable_segments(storage_id).ok()).flatten().unwrap_or_default()
     }
 
@@ -322,7 +323,7 @@ impl StagedSnapshot for Incoming {
                 use ErrorKind::{CrossesDevices, NotFound, PermissionDenied, TooManyLinks, Unsupported};
                 // A file is missing, or the file system has no hard links. The next attempt transfers everything.
                 if matches!(source.kind(), CrossesDevices | NotFound | PermissionDenied | TooManyLinks | Unsupported) {
-                    self.reuse_failed.lock().unwrap_or_else(PoisonError::into_inner).insert(self.guard.storage_id);
+                    self.reuse_failed.lock().insert(self.guard.storage_id);
                 }
             }
             refusal_text(error)

@@ -12,11 +12,12 @@ mod windows;
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use quorate_bucket::BucketError;
 use quorate_consensus::partition::RemoteLog;
 use quorate_proto::control::Assignment;
@@ -153,7 +154,7 @@ impl RemoteReader {
     }
 
     fn lock<T>(&self, change: impl FnOnce(&mut State, &mut Cache) -> T) -> T {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         change(&mut state, self.local.shared.readers().cache())
     }
 

@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt, Shared};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_bucket::{BucketError, PartitionFolder};
 use quorate_consensus::partition::RemoteLog;
 use quorate_proto::ids::{GroupId, Offset};
@@ -29,7 +30,7 @@ struct ListCache<T>(Mutex<Reads<T>>);
 
 impl<T: Send + Sync + 'static> ListCache<T> {
     fn reads(&self) -> MutexGuard<'_, Reads<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn get(

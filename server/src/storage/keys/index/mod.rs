@@ -17,8 +17,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::AtomicU32;
 use std::sync::mpsc::{channel, Receiver, Sender};
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use quorate_consensus::node::effect::KeyLookupId;
 use quorate_consensus::partition::{BlockId, BlockName, KeyBlock, KeyIndexResults, KeyLocation, KeyTable};
 use quorate_proto::ids::{GroupId, LogIndex};

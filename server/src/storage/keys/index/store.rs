@@ -10,8 +10,9 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use quorate_consensus::partition::{BlockId, BlockName, IndexedKey, KeyBlock, KeyLocation, SortedKeys};
 use quorate_proto::control::DiskSpace;
 use quorate_proto::ids::GroupId;
@@ -79,7 +80,7 @@ impl Store {
     }
 
     fn connect(&self) {
-        let mut db = self.db.write().unwrap_or_else(PoisonError::into_inner);
+        let mut db = self.db.write();
         if db.is_none() {
             *db = connect(&self.dir)
                 .or_else(|error| {
@@ -99,14 +100,14 @@ impl Store {
     fn reset(&self, error: &sled::Error) {
         tracing::warn!(%error, "the key index failed; rebuilding it");
         metrics::counter!("quorate_key_index_failures_total").increment(1);
-        *self.db.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.db.write() = None;
         let _ = std::fs::remove_dir_all(&self.dir);
         self.connect();
     }
 
     /// Runs `act` on the database. Returns `None` if there is no database or `act` fails.
     fn with<T>(&self, act: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Option<T> {
-        let result = act(self.db.read().unwrap_or_else(PoisonError::into_inner).as_ref()?);
+        let result = act(self.db.read().as_ref()?);
         result.inspect_err(|error| self.reset(error)).ok()
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -87,11 +87,11 @@ impl Inner {
     }
 
     pub(super) fn has_blocks(&self, group: GroupId) -> bool {
-        self.blocks.read().unwrap_or_else(PoisonError::into_inner).range(group_range(group)).next().is_some()
+        self.blocks.read().range(group_range(group)).next().is_some()
     }
 
     fn remove_if(&self, group: GroupId, gone: impl Fn(&KeyBlock) -> bool) {
-        let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
+        let mut blocks = self.blocks.write();
         let own = blocks.range(group_range(group));
         let ids: Vec<BlockId> = own.filter(|(_, block)| gone(block)).map(|((_, id), _)| *id).collect();
         for id in &ids {
@@ -148,13 +148,13 @@ impl Inner {
     }
 
     pub(super) fn block(&self, group: GroupId, id: BlockId) -> Option<Arc<KeyBlock>> {
-        self.blocks.read().unwrap_or_else(PoisonError::into_inner).get(&(group, id)).cloned()
+        self.blocks.read().get(&(group, id)).cloned()
     }
 
     /// Registers a block and returns it. If the block is already registered, the existing one is kept, because a state
     /// machine may rely on its key locations.
     pub(super) fn register(&self, group: GroupId, block: KeyBlock) -> Arc<KeyBlock> {
-        let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
+        let mut blocks = self.blocks.write();
         Arc::clone(blocks.entry((group, block.name().id)).or_insert_with(|| Arc::new(block)))
     }
 }
