@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_proto::control::{OverloadLevel, Role};
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, PermitEpoch, PersistId, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{LogIndex, NodeId, PermitEpoch, PersistId, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{ConfState, Entry, HardState};
 
@@ -15,7 +15,7 @@ use crate::envelope::{Envelope, TrafficClass};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PersistWrite {
     /// The group.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// Reported on completion. It increases by one with each write of the group.
     pub id: PersistId,
     /// Delete the group's whole log first, because a snapshot replaces it. Key-value pairs are kept.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::control::{DiskSpace, LeadershipEnd, Permit};
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, OperationId, PermitEpoch, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{Incarnation, NodeId, OperationId, PermitEpoch, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1::Receipt;
@@ -128,7 +128,7 @@ pub(crate) struct PeerStamp {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Envelope {
     /// The Raft group. A message for another group is answered with `STALE_INCARNATION` and never stepped (M3).
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// Sending replica.
     pub from: ReplicaId,
     /// Receiving replica.
@@ -168,7 +168,7 @@ pub struct Envelope {
 impl Envelope {
     /// Wraps a message, with all protocol fields empty.
     #[must_use]
-    pub fn new(group: GroupId, from_incarnation: Incarnation, message: Message) -> Self {
+    pub fn new(group: RaftGroupId, from_incarnation: Incarnation, message: Message) -> Self {
         Self {
             group,
             from: ReplicaId(message.from),
@@ -193,7 +193,7 @@ impl Envelope {
     /// Wraps a link measurement.
     #[must_use]
     pub fn for_probe(from_incarnation: Incarnation, probe: Probe) -> Self {
-        Self { probe: Some(Box::new(probe)), ..Self::new(GroupId::ZERO, from_incarnation, Message::default()) }
+        Self { probe: Some(Box::new(probe)), ..Self::new(RaftGroupId::ZERO, from_incarnation, Message::default()) }
     }
 
     /// The `STALE_INCARNATION` response to this message (M3). It is never answered itself.

@@ -10,7 +10,7 @@ use quorate_fuzz::samples;
 use quorate_host::transport::{decode, encode};
 use quorate_proto::batch::Codec;
 use quorate_proto::control::{LastHeard, PermitKind};
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, OperationId, Ticket};
+use quorate_proto::ids::{Incarnation, NodeId, OperationId, RaftGroupId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::{internal, v1};
 use raft::eraftpb::{ConfState, Entry, Message, MessageType};
@@ -19,7 +19,7 @@ quorate_fuzz::target!(seeds, run);
 
 fn envelope(kind: MessageType) -> Envelope {
     let message = Message { msg_type: kind, from: 1, to: 2, term: 3, index: 4, commit: 4, ..Message::default() };
-    Envelope::new(GroupId(2), Incarnation(1), message)
+    Envelope::new(RaftGroupId(2), Incarnation(1), message)
 }
 
 fn forwarded() -> Forwarded {

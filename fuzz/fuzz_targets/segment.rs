@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use bytes::Bytes;
 use prost::Message;
 use quorate_fuzz::{checks, repair, samples, scratch_dir};
-use quorate_proto::ids::{GroupId, LogIndex, Offset, Term};
+use quorate_proto::ids::{LogIndex, Offset, RaftGroupId, Term};
 use quorate_proto::internal::PartitionState;
 use quorate_proto::time::LogTime;
 use quorate_server::storage::{
@@ -20,7 +20,7 @@ use quorate_server::storage::{
 
 quorate_fuzz::target!(seeds, run);
 
-const GROUP: GroupId = GroupId(2);
+const GROUP: RaftGroupId = RaftGroupId(2);
 
 /// The files are in the checkpoint's order, and get their names from it.
 #[derive(Message)]

@@ -28,7 +28,7 @@ pub const NOW: LogTime = LogTime(1_700_000_000_000_000);
 
 const TOPIC: TopicId = TopicId(5);
 /// The group of the topic's first partition.
-const PARTITION: GroupId = GroupId(2);
+const PARTITION: RaftGroupId = RaftGroupId(2);
 
 /// A batch of two records. The first has the idempotency key `key`.
 pub fn batch(codec: Codec, sequence: u64, key: &'static str) -> Bytes {

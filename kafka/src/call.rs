@@ -8,7 +8,7 @@ use kafka_protocol::ResponseError;
 use quorate_host::security::{Access, Forwarded};
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::groups::GroupName;
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 use quorate_proto::names::{BadTopicName, TopicName};
 use quorate_server::broker::{Broker, Caller, PartitionRef};
 use quorate_server::limits::ByteSemaphore;
@@ -119,7 +119,7 @@ pub(crate) fn partition_of(topic: &FoundTopic, number: i32) -> Result<PartitionR
 
 /// The partitions that one request has named. Repeating one must not multiply the work.
 #[derive(Default)]
-pub(crate) struct NamedPartitions(HashSet<Option<GroupId>>);
+pub(crate) struct NamedPartitions(HashSet<Option<RaftGroupId>>);
 
 impl NamedPartitions {
     /// Like [`partition_of`], but refuses a partition that was named before.

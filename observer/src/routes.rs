@@ -174,12 +174,12 @@ impl RouteTable {
 }
 
 fn topic_route(directory: &Directory, topic: &Topic) -> v1::TopicRoute {
-    let partition = |(number, group): (usize, &quorate_proto::ids::GroupId)| {
+    let partition = |(number, group): (usize, &quorate_proto::ids::RaftGroupId)| {
         let Route { leader, epoch, handed_over } = directory.route_of(*group);
         let replicas = directory.partition(*group).into_iter().flat_map(|partition| &partition.replicas);
         v1::PartitionRoute {
             partition: u32::try_from(number).unwrap_or(u32::MAX),
-            group_id: group.get(),
+            raft_group_id: group.get(),
             leader_node: leader.map_or(0, |node| node.get()),
             epoch: epoch.get(),
             handed_over,

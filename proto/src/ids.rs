@@ -125,7 +125,7 @@ counter! {
 }
 counter! {
     /// Identifies a Raft group. The partitions of a re-created topic get new IDs.
-    GroupId(u64), "group "
+    RaftGroupId(u64), "group "
 }
 counter! {
     /// Identifies a replica; raft-rs calls this a node ID. It is never reused, even after a disk is lost (M1).
@@ -197,7 +197,7 @@ counter! {
     FeatureLevel(u32), "feature level "
 }
 
-impl GroupId {
+impl RaftGroupId {
     /// The observers' own group. Partitions have higher IDs.
     pub const DIRECTORY: Self = Self(1);
 }

@@ -14,7 +14,7 @@ use quorate_consensus::partition::{Admission, Applied, InFlight, Partition, Part
 use quorate_proto::batch::{BatchOptions, BatchView};
 use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryView};
 use quorate_proto::hash::named_producer;
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, PartitionNo, ProducerId, Term, TopicId};
+use quorate_proto::ids::{LogIndex, NodeId, PartitionNo, ProducerId, RaftGroupId, Term, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::Receipt;
@@ -104,7 +104,7 @@ struct Application {
 
 impl Application {
     fn new(identity: impl Into<ProducerIdentity>, next: u64) -> Self {
-        let route = PartitionRoute { group: GroupId(2), leader: Some(NodeId(1)), epoch: TERM, handed_over: false };
+        let route = PartitionRoute { group: RaftGroupId(2), leader: Some(NodeId(1)), epoch: TERM, handed_over: false };
         let routes = TopicRoutes::round_robin(TOPIC, "default/orders", [(PartitionNo(0), route)].into());
         let options = BatchOptions::default();
         let core = ProducerCore::new(ProducerConfig::default(), options, Arc::new(routes), identity, 1);

@@ -124,7 +124,7 @@ pub async fn verify(
         *difference = first.unwrap_or_else(|| difference.clone());
     }
     let differences = with_faults(&results, differences);
-    let (topic, group) = (partition.topic.clone(), partition.group_id);
+    let (topic, group) = (partition.topic.clone(), partition.raft_group_id);
     Ok(Comparison { topic, partition: partition.partition, group, from, to, results, differences })
 }
 
@@ -156,7 +156,7 @@ pub async fn verify_remote(
     let intact = results.iter().flat_map(|result| &result.scan).flat_map(|scan| scan.digests.keys().copied());
     let offsets = intact.chain(differences.iter().flat_map(|found| [found.from, found.to]));
     let (from, to) = (offsets.clone().min().unwrap_or_default(), offsets.max().unwrap_or_default());
-    let PartitionDescription { topic, partition, group_id: group, .. } = partition;
+    let PartitionDescription { topic, partition, raft_group_id: group, .. } = partition;
     Ok(Comparison { topic, partition, group, from, to, results, differences })
 }
 
@@ -198,9 +198,9 @@ fn agreement(results: &[ReplicaResult], end: u64) -> Result<u64, Error> {
 
 /// Asks for the digests at `from` and `to`, at the node's default read rate.
 fn request(partition: &PartitionDescription, from: u64, to: u64) -> VerifyRequest {
-    let PartitionDescription { topic, partition, group_id, .. } = partition.clone();
+    let PartitionDescription { topic, partition, raft_group_id, .. } = partition.clone();
     VerifyRequest {
-        partition: Some(v1::Partition { topic, partition, group_id }),
+        partition: Some(v1::Partition { topic, partition, raft_group_id }),
         from_offset: from,
         to_offset: to,
         max_wait_ms: CATCH_UP_WAIT_MS,

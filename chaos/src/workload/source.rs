@@ -88,13 +88,13 @@ fn spread_keys(producer: u32, keys: u32, topic: Option<&TopicRoutes>) -> Vec<Byt
 #[cfg(test)]
 mod tests {
     use quorate_client::core::PartitionRoute;
-    use quorate_proto::ids::{GroupId, Term, TopicId};
+    use quorate_proto::ids::{RaftGroupId, Term, TopicId};
 
     use super::*;
 
     #[test]
     fn consecutive_keys_go_round_robin_over_the_partitions() {
-        let route = PartitionRoute { group: GroupId(2), leader: None, epoch: Term::ZERO, handed_over: false };
+        let route = PartitionRoute { group: RaftGroupId(2), leader: None, epoch: Term::ZERO, handed_over: false };
         let partitions = (0..5).map(|no| (PartitionNo(no), route)).collect();
         let topic = TopicRoutes::round_robin(TopicId(1), "default/bench", partitions);
         let keys = spread_keys(3, 64, Some(&topic));

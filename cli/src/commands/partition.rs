@@ -149,7 +149,7 @@ pub fn to_json(p: &PartitionDescription) -> Value {
     json!({
         "topic": p.topic,
         "partition": p.partition,
-        "group_id": p.group_id,
+        "raft_group_id": p.raft_group_id,
         "leader": (p.leader_node != 0).then(|| p.leader.clone()),
         "leader_id": (p.leader_node != 0).then_some(p.leader_node),
         "epoch": p.epoch,
@@ -173,7 +173,7 @@ pub fn to_json(p: &PartitionDescription) -> Value {
 
 fn show(output: &Output, p: &PartitionDescription) {
     let lease = if p.lease_remaining_ms < 0 { "unknown".to_owned() } else { format!("{} ms", p.lease_remaining_ms) };
-    output.line(&format!("{}/{} (group {})", p.topic, p.partition, p.group_id));
+    output.line(&format!("{}/{} (group {})", p.topic, p.partition, p.raft_group_id));
     output.line(&format!("leader {}, epoch {}, lease {lease}, end offset {}", leader(p), p.epoch, p.high_watermark));
     if p.oldest_record_us != 0 {
         output.line(&format!("earliest offset {}, appended {}", p.low_watermark, format_timestamp(p.oldest_record_us)));

@@ -109,7 +109,7 @@ pub fn to_json(f: &Failover) -> Value {
         "id": f.id,
         "topic": f.topic,
         "partition": f.partition,
-        "group_id": f.group_id,
+        "raft_group_id": f.raft_group_id,
         "cause": f.cause,
         "old_leader_id": f.old_leader_node,
         "new_leader_id": f.new_leader_node,

@@ -161,7 +161,7 @@ fn to_json(comparison: &Comparison) -> Value {
     json!({
         "topic": comparison.topic,
         "partition": comparison.partition,
-        "group_id": comparison.group,
+        "raft_group_id": comparison.group,
         "from_offset": comparison.from,
         "to_offset": comparison.to,
         "compared_to": compared.as_ref().map(|(offset, _)| offset),
@@ -296,7 +296,7 @@ fn directory(checked: &CheckedDir) -> Value {
         json!({
             "topic": p.topic,
             "partition": p.partition,
-            "group_id": p.group.get(),
+            "raft_group_id": p.group.get(),
             "replica": p.replica.get(),
             "from_offset": p.first.get(),
             "to_offset": p.end.get(),

@@ -74,7 +74,7 @@ async fn channel(address: SocketAddr) -> Channel {
 }
 
 fn partition_zero() -> Option<v1::Partition> {
-    Some(v1::Partition { topic: TOPIC.to_owned(), partition: 0, group_id: 0 })
+    Some(v1::Partition { topic: TOPIC.to_owned(), partition: 0, raft_group_id: 0 })
 }
 
 fn request(payload: Payload) -> PublishRequest {

@@ -88,7 +88,7 @@ fn a_lost_directory_is_rebuilt_from_the_data_nodes() {
 
     let after = quorate(&cluster, &["partition", "describe", "load/0", "--output", "json"]).ok().json();
     println!("before {before}\nafter {after}");
-    assert_eq!(after["group_id"], before["group_id"]);
+    assert_eq!(after["raft_group_id"], before["raft_group_id"]);
     assert!(after["permit_epoch"].as_u64() > before["permit_epoch"].as_u64(), "{after}");
     assert!(after["epoch"].as_u64() >= before["epoch"].as_u64(), "{after}");
     let again = publish(&cluster).ok().json();

@@ -247,7 +247,7 @@ fn output_forms_are_as_documented(cluster: &Cluster) {
     for field in [
         "topic",
         "partition",
-        "group_id",
+        "raft_group_id",
         "leader",
         "epoch",
         "term",

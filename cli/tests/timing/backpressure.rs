@@ -77,7 +77,7 @@ impl Publisher {
         let records = vec![v1::Record { value: vec![b'x'; bytes].into(), ..v1::Record::default() }];
         let request = v1::PublishRequest {
             tag: self.sent,
-            partition: Some(v1::Partition { topic: TOPIC.to_owned(), partition: 0, group_id: 0 }),
+            partition: Some(v1::Partition { topic: TOPIC.to_owned(), partition: 0, raft_group_id: 0 }),
             payload: Some(Payload::Records(v1::Records { records, priority: priority.into(), ..Default::default() })),
             ..v1::PublishRequest::default()
         };
@@ -203,7 +203,7 @@ fn principal_and_consumer_rate_limits_are_enforced() {
     let began = Instant::now();
     runtime().block_on(async {
         let mut log = connect(leader).await;
-        let partition = Some(v1::Partition { topic: "paced".to_owned(), partition: 0, group_id: 0 });
+        let partition = Some(v1::Partition { topic: "paced".to_owned(), partition: 0, raft_group_id: 0 });
         let mut fetch = v1::FetchRequest { partition, max_bytes: 10_000, ..v1::FetchRequest::default() };
         while fetch.offset < ROWS as u64 {
             fetch.offset = log.fetch(fetch.clone()).await.unwrap_or_else(|e| panic!("{e}")).into_inner().next_offset;
@@ -221,7 +221,7 @@ fn large_batches_and_stalled_consumers_stay_within_the_memory_budgets() {
     let cluster = cluster_with_config("");
     runtime().block_on(async {
         let fixture = Fixture::of(&cluster).await;
-        let partition = Some(v1::Partition { topic: TOPIC.to_owned(), partition: 0, group_id: 0 });
+        let partition = Some(v1::Partition { topic: TOPIC.to_owned(), partition: 0, raft_group_id: 0 });
         let records = vec![v1::Record { value: vec![b'x'; 1_000_000].into(), ..v1::Record::default() }; 3];
         let payload = Some(Payload::Records(v1::Records { records, ..v1::Records::default() }));
         let long = v1::PublishRequest { tag: 7, partition: partition.clone(), payload, ..Default::default() };

@@ -144,7 +144,7 @@ async fn subscribed(cluster: &Cluster, view: &ClusterView, node: u64) -> tonic::
         led = led.or((found.leader_node == node).then_some(found));
     }
     let led = led.expect("it leads one");
-    let partition = v1::Partition { topic: led.topic, partition: led.partition, group_id: led.group_id };
+    let partition = v1::Partition { topic: led.topic, partition: led.partition, raft_group_id: led.raft_group_id };
     let start = v1::FetchRequest { partition: Some(partition), offset: led.high_watermark, ..Default::default() };
     let asks = [Ask::Start(start), Ask::CreditBytes(1 << 30)].map(|kind| v1::SubscribeRequest { kind: Some(kind) });
     let address = tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.ports().node(node)));

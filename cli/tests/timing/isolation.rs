@@ -88,7 +88,7 @@ fn a_flooded_partition_leaves_others_served_in_bounded_memory() {
         let from = prepare_topic(&flooder, "flooded").await;
         let view = ClusterView::new(&reader);
         let leader = cluster.ports().node(view.leader("flooded", 0).await.expect("a leader"));
-        let partition = Some(v1::Partition { topic: "flooded".to_owned(), partition: 0, group_id: 0 });
+        let partition = Some(v1::Partition { topic: "flooded".to_owned(), partition: 0, raft_group_id: 0 });
         let mut stuck = Vec::new();
         for _ in 0..3 {
             let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{leader}")).expect("an address");

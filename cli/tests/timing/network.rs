@@ -26,7 +26,8 @@ fn another_leader_takes_over_after(cut: Cut) {
             fault.inject(Some(&cluster)).expect("the cut");
             wait_for("the record of a failover", async || {
                 let records = client.admin().list_failovers(50).await.map(|list| list.failovers).unwrap_or_default();
-                let ours = records.iter().filter(|record| record.group_id == before.group_id && !record.withdrawn);
+                let ours =
+                    records.iter().filter(|record| record.raft_group_id == before.raft_group_id && !record.withdrawn);
                 let mut replaced = ours.filter(|record| record.old_leader_node == before.leader_node);
                 replaced.any(|record| record.phases.iter().any(|phase| phase.name == "elected"))
             })

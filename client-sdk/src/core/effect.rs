@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::ids::{GroupId, NodeId, PartitionNo};
+use quorate_proto::ids::{NodeId, PartitionNo, RaftGroupId};
 use quorate_proto::refusal::Refusal;
 
 use super::error::SendError;
@@ -52,7 +52,7 @@ pub struct Transmit {
     /// Partition number.
     pub partition: PartitionNo,
     /// Raft group of the partition, which identifies its incarnation.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The encoded batch.
     pub batch: Bytes,
     /// Number of records in the batch.

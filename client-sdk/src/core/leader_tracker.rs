@@ -188,14 +188,19 @@ impl LeaderTracker {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::ids::{GroupId, Term};
+    use quorate_proto::ids::{RaftGroupId, Term};
 
     use super::*;
 
     const T0: BootTime = BootTime(1_000_000_000);
 
     fn route(leader: u64, epoch: u64) -> PartitionRoute {
-        PartitionRoute { group: GroupId(2), leader: NodeId(leader).non_zero(), epoch: Term(epoch), handed_over: false }
+        PartitionRoute {
+            group: RaftGroupId(2),
+            leader: NodeId(leader).non_zero(),
+            epoch: Term(epoch),
+            handed_over: false,
+        }
     }
 
     fn refusal(reason: Reason) -> Refusal {

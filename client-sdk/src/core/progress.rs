@@ -119,13 +119,13 @@ impl SourceProgress {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::ids::{GroupId, Term, TopicId};
+    use quorate_proto::ids::{RaftGroupId, Term, TopicId};
 
     use super::super::routes::PartitionRoute;
     use super::*;
 
     fn progress(partitions: u32) -> SourceProgress {
-        let route = PartitionRoute { group: GroupId(2), leader: None, epoch: Term::ZERO, handed_over: false };
+        let route = PartitionRoute { group: RaftGroupId(2), leader: None, epoch: Term::ZERO, handed_over: false };
         let partitions = (0..partitions).map(|no| (PartitionNo(no), route)).collect();
         SourceProgress::new(Arc::new(TopicRoutes::round_robin(TopicId(1), "default/orders", partitions)))
     }

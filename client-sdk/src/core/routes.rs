@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_proto::ids::{ClusterId, DirectoryVersion, GroupId, NodeId, PartitionNo, Term, TopicId};
+use quorate_proto::ids::{ClusterId, DirectoryVersion, NodeId, PartitionNo, RaftGroupId, Term, TopicId};
 use quorate_proto::slot::{Partitioner, SLOT_COUNT};
 use quorate_proto::v1;
 
@@ -11,7 +11,7 @@ use quorate_proto::v1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionRoute {
     /// Raft group of the partition, which identifies its incarnation.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The leader; `None` if the observers know of none.
     pub leader: Option<NodeId>,
     /// Leader epoch (Raft term). A route with a higher epoch replaces this one.
@@ -79,7 +79,7 @@ impl TopicRoutes {
 impl From<&v1::PartitionRoute> for PartitionRoute {
     fn from(route: &v1::PartitionRoute) -> Self {
         Self {
-            group: GroupId(route.group_id),
+            group: RaftGroupId(route.raft_group_id),
             leader: NodeId(route.leader_node).non_zero(),
             epoch: Term(route.epoch),
             handed_over: route.handed_over,
@@ -189,7 +189,7 @@ mod tests {
             partitions: vec![v1::PartitionRoute {
                 replica_nodes: Vec::new(),
                 partition: 0,
-                group_id: 2,
+                raft_group_id: 2,
                 leader_node: leader,
                 epoch,
                 handed_over: false,

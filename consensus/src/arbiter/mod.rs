@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_proto::control::{LeadershipEnd, Permit, ReplicaReport};
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, PermitEpoch, ReplicaId, Term};
+use quorate_proto::ids::{Incarnation, NodeId, PermitEpoch, RaftGroupId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 
 pub use candidate::{
@@ -102,14 +102,14 @@ struct LastPermit {
 /// Decides, on the observer leader, when to issue permits and to which replicas.
 #[derive(Clone, Debug, Default)]
 pub struct Arbiter {
-    elections: BTreeMap<GroupId, ElectionState>,
+    elections: BTreeMap<RaftGroupId, ElectionState>,
     /// Partitions whose leader continues in the same term although a permit was issued to replace it.
-    withdrawn: BTreeSet<GroupId>,
+    withdrawn: BTreeSet<RaftGroupId>,
 }
 
 impl Arbiter {
     /// Resets the permit backoff after a change to the partition.
-    pub fn mark_changed(&mut self, group: GroupId) {
+    pub fn mark_changed(&mut self, group: RaftGroupId) {
         if let Some(election) = self.elections.get_mut(&group) {
             election.backoff_step = 0;
             election.has_healthy_leader = false;
@@ -117,7 +117,7 @@ impl Arbiter {
     }
 
     /// Skips the backoff, because the leader or the permit's holder is known to have ended.
-    pub fn mark_urgent(&mut self, group: GroupId) {
+    pub fn mark_urgent(&mut self, group: RaftGroupId) {
         let election = self.elections.entry(group).or_default();
         election.backoff_step = 0;
         election.has_healthy_leader = false;
@@ -126,20 +126,20 @@ impl Arbiter {
 
     /// Whether the leader was healthy at the last check, and nothing that affects elections has changed since.
     #[must_use]
-    pub fn has_healthy_leader(&self, group: GroupId) -> bool {
+    pub fn has_healthy_leader(&self, group: RaftGroupId) -> bool {
         self.elections.get(&group).is_some_and(|election| election.has_healthy_leader)
     }
 
     /// A permit for the group is proposed and not yet applied.
     #[must_use]
-    pub fn is_pending(&self, group: GroupId) -> bool {
+    pub fn is_pending(&self, group: RaftGroupId) -> bool {
         self.elections.get(&group).is_some_and(|w| w.permit_pending)
     }
 
     /// Whether the old leader's death needs no new permit. That holds if the newest permit was applied at `now`, in the
     /// same command as the death, or if it already proves that the leader has ended.
     #[must_use]
-    pub fn permit_covers_death(&self, group: GroupId, now: BootTime) -> bool {
+    pub fn permit_covers_death(&self, group: RaftGroupId, now: BootTime) -> bool {
         self.elections
             .get(&group)
             .and_then(|w| w.last_permit)
@@ -147,7 +147,7 @@ impl Arbiter {
     }
 
     /// Marks permits as proposed, or their proposal as finished.
-    pub fn set_pending(&mut self, groups: impl IntoIterator<Item = GroupId>, pending: bool) {
+    pub fn set_pending(&mut self, groups: impl IntoIterator<Item = RaftGroupId>, pending: bool) {
         for group in groups {
             self.elections.entry(group).or_default().permit_pending = pending;
         }
@@ -261,7 +261,7 @@ impl Arbiter {
         inputs: &DecisionInputs<'_>,
         node: NodeId,
         incarnation: Incarnation,
-    ) -> Vec<(GroupId, Option<Permit>)> {
+    ) -> Vec<(RaftGroupId, Option<Permit>)> {
         let affected: Vec<&Partition> = inputs
             .directory
             .partitions()
@@ -299,35 +299,35 @@ impl Arbiter {
     /// How long neither an election nor all-replica recovery has been possible (protocol B2). After
     /// [`NEEDS_OPERATOR_AFTER`], the partition needs an operator.
     #[must_use]
-    pub fn stuck_for(&self, group: GroupId, now: BootTime) -> Option<Duration> {
+    pub fn stuck_for(&self, group: RaftGroupId, now: BootTime) -> Option<Duration> {
         self.elections.get(&group).and_then(|w| w.stuck_since).map(|since| now.since(since))
     }
 
     /// The failover in progress, if any.
     #[must_use]
-    pub fn suspicion(&self, group: GroupId) -> Option<Suspicion> {
+    pub fn suspicion(&self, group: RaftGroupId) -> Option<Suspicion> {
         self.elections.get(&group).and_then(|w| w.suspicion)
     }
 
     /// Takes the partitions whose leader continues although a permit was issued. Each is returned once.
-    pub fn take_withdrawn(&mut self) -> BTreeSet<GroupId> {
+    pub fn take_withdrawn(&mut self) -> BTreeSet<RaftGroupId> {
         std::mem::take(&mut self.withdrawn)
     }
 
     /// Since when this observer has seen the reported leader in its term.
     #[must_use]
-    pub fn leader_first_seen(&self, group: GroupId) -> Option<(Term, BootTime)> {
+    pub fn leader_first_seen(&self, group: RaftGroupId) -> Option<(Term, BootTime)> {
         self.elections.get(&group).and_then(|w| w.leader_seen).map(|(_, term, at)| (term, at))
     }
 
     /// When the newest permit was applied by this observer as leader.
     #[must_use]
-    pub fn permitted_at(&self, group: GroupId) -> Option<BootTime> {
+    pub fn permitted_at(&self, group: RaftGroupId) -> Option<BootTime> {
         self.elections.get(&group).and_then(|w| w.last_issued_at)
     }
 
     /// Forgets partitions that are gone.
-    pub fn retain(&mut self, exists: impl Fn(GroupId) -> bool) {
+    pub fn retain(&mut self, exists: impl Fn(RaftGroupId) -> bool) {
         self.elections.retain(|group, _| exists(*group));
     }
 }

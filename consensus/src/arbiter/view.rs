@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_proto::control::{DiskSpace, FlushedPosition, Heartbeat, LastHeard, ObserverInfo, ReplicaReport};
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{Incarnation, NodeId, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::time::BootTime;
 
 use crate::directory::{Directory, Partition};
@@ -66,7 +66,7 @@ pub struct NodeView {
     /// How many of the keys that its topics guarantee are already on its disk.
     pub reserved_keys_stored: u64,
     /// Snapshots that it is receiving, with the bytes received so far.
-    pub incoming_snapshots: Vec<(GroupId, u64)>,
+    pub incoming_snapshots: Vec<(RaftGroupId, u64)>,
     /// Peers whose links it has found to be slow (S4).
     pub degraded_peers: Vec<NodeId>,
     /// Its limit on client connections, if it has been reached recently.
@@ -74,14 +74,14 @@ pub struct NodeView {
     /// The peer address of a second process that claimed this node's ID, and when it last did.
     pub duplicate_process: Option<(String, BootTime)>,
     /// Its replicas.
-    pub reports: BTreeMap<GroupId, ReceivedReport>,
+    pub reports: BTreeMap<RaftGroupId, ReceivedReport>,
     /// Flushed positions reported by earlier incarnations, which this one has not reached yet (B2).
-    pub earlier_flushed: BTreeMap<GroupId, FlushedPosition>,
+    pub earlier_flushed: BTreeMap<RaftGroupId, FlushedPosition>,
 }
 
 impl NodeView {
     /// The flushed positions to carry over to the node's next incarnation, for the groups that still exist.
-    fn into_flushed_positions(mut self, there: impl Fn(GroupId) -> bool) -> BTreeMap<GroupId, FlushedPosition> {
+    fn into_flushed_positions(mut self, there: impl Fn(RaftGroupId) -> bool) -> BTreeMap<RaftGroupId, FlushedPosition> {
         for (group, latest) in &self.reports {
             let reported = flushed(&latest.report);
             let known = self.earlier_flushed.entry(*group).or_insert(reported);
@@ -125,9 +125,9 @@ pub struct ClusterView {
     /// The newest incarnation of each node that a peer has seen, and since when this observer has had no hello from it.
     awaiting_hello: BTreeMap<NodeId, (Incarnation, BootTime)>,
     /// When each partition was last known to be served.
-    last_served: BTreeMap<GroupId, BootTime>,
+    last_served: BTreeMap<RaftGroupId, BootTime>,
     /// Leaderships that ended because a flush hung: the term, and the start of the stall (B4).
-    flush_stalls: BTreeMap<GroupId, (Term, BootTime)>,
+    flush_stalls: BTreeMap<RaftGroupId, (Term, BootTime)>,
     /// When each node last had a fault: silence, death, or a failing or slow disk (H1). A clean start is not a fault.
     faults: BTreeMap<NodeId, BootTime>,
     /// The proof of each node's newest death, for display. It covers only deaths that this observer applied.
@@ -176,7 +176,7 @@ impl ClusterView {
         (node, incarnation): (NodeId, Incarnation),
         session: Ticket,
         now: BootTime,
-        there: impl Fn(GroupId) -> bool,
+        there: impl Fn(RaftGroupId) -> bool,
     ) {
         let view = self.nodes.entry(node).or_default();
         if view.incarnation != incarnation {
@@ -212,7 +212,7 @@ impl ClusterView {
     }
 
     /// Records a heartbeat. Returns the groups for which it changes something that elections depend on.
-    pub fn on_heartbeat(&mut self, node: NodeId, mut heartbeat: Heartbeat, now: BootTime) -> Vec<GroupId> {
+    pub fn on_heartbeat(&mut self, node: NodeId, mut heartbeat: Heartbeat, now: BootTime) -> Vec<RaftGroupId> {
         let (view, shard) = (self.nodes.entry(node).or_default(), heartbeat.shard);
         if !shard.is_primary() {
             heartbeat.draining = view.draining;
@@ -240,7 +240,7 @@ impl ClusterView {
         (view.degraded_peers, view.connection_limit_reached) =
             (heartbeat.degraded_peers, heartbeat.connection_limit_reached);
         if !heartbeat.partial && !heartbeat.delta {
-            let hosted: BTreeSet<GroupId> = heartbeat.reports.iter().map(|report| report.group).collect();
+            let hosted: BTreeSet<RaftGroupId> = heartbeat.reports.iter().map(|report| report.group).collect();
             view.reports.retain(|group, _| hosted.contains(group) || !shard.owns(*group));
         }
         let mut changed = Vec::new();
@@ -437,12 +437,12 @@ impl ClusterView {
 
     /// When a partition was last known to be served: a leader reports the end of its serving at once.
     #[must_use]
-    pub fn last_served(&self, group: GroupId) -> Option<BootTime> {
+    pub fn last_served(&self, group: RaftGroupId) -> Option<BootTime> {
         self.last_served.get(&group).copied()
     }
 
     /// Records that a leader stepped down because a flush has hung since `since`.
-    pub fn record_flush_stall(&mut self, group: GroupId, term: Term, since: BootTime) {
+    pub fn record_flush_stall(&mut self, group: RaftGroupId, term: Term, since: BootTime) {
         if self.flush_stalls.get(&group).is_none_or(|(known, _)| *known < term) {
             self.flush_stalls.insert(group, (term, since));
         }
@@ -450,7 +450,7 @@ impl ClusterView {
 
     /// The start of the stall, if the leader of this term stepped down because a flush hung.
     #[must_use]
-    pub fn flush_stalled_since(&self, group: GroupId, term: Term) -> Option<BootTime> {
+    pub fn flush_stalled_since(&self, group: RaftGroupId, term: Term) -> Option<BootTime> {
         self.flush_stalls.get(&group).filter(|(of, _)| *of == term).map(|(_, since)| *since)
     }
 
@@ -466,7 +466,7 @@ impl ClusterView {
     pub fn report(
         &self,
         directory: &Directory,
-        group: GroupId,
+        group: RaftGroupId,
         replica: ReplicaId,
         node: NodeId,
     ) -> Option<&ReceivedReport> {
@@ -477,7 +477,7 @@ impl ClusterView {
 
     /// The highest flushed position that `node` reported for the replica, in this incarnation or an earlier one.
     #[must_use]
-    pub fn flushed(&self, group: GroupId, replica: ReplicaId, node: NodeId) -> Option<FlushedPosition> {
+    pub fn flushed(&self, group: RaftGroupId, replica: ReplicaId, node: NodeId) -> Option<FlushedPosition> {
         let view = self.nodes.get(&node)?;
         let now = view.reports.get(&group).map(|latest| flushed(&latest.report));
         now.into_iter().chain(view.earlier_flushed.get(&group).copied()).filter(|known| known.replica == replica).max()

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_proto::control::ChangePhase;
-use quorate_proto::ids::{GroupId, NodeId, TopicId};
+use quorate_proto::ids::{NodeId, RaftGroupId, TopicId};
 
 use super::{Layout, Node, Partition, Role};
 use crate::arbiter::DecisionInputs;
@@ -31,8 +31,8 @@ impl Layout {
     pub fn capture(
         inputs: &DecisionInputs<'_>,
         leaving: &BTreeSet<NodeId>,
-        handoff_target: impl Fn(GroupId) -> Option<NodeId>,
-        lacks_space: impl Fn(GroupId, NodeId) -> bool,
+        handoff_target: impl Fn(RaftGroupId) -> Option<NodeId>,
+        lacks_space: impl Fn(RaftGroupId, NodeId) -> bool,
     ) -> Self {
         let (directory, active) = (inputs.directory, active_nodes(inputs));
         let node = |(id, node): (&NodeId, &directory::Node)| Node {

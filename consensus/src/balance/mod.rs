@@ -14,7 +14,7 @@ mod tests;
 
 use std::cmp::Reverse;
 
-use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::ids::{NodeId, RaftGroupId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::NodeShare;
 
@@ -25,7 +25,7 @@ use load::{Load, Step};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
     /// The partition.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The node that loses it.
     pub from: NodeId,
     /// The node that gets it.
@@ -64,7 +64,7 @@ struct Node {
 /// Nodes and topics are named by their index in the layout.
 #[derive(Clone, Debug)]
 struct Partition {
-    group: GroupId,
+    group: RaftGroupId,
     topic: usize,
     /// The members' nodes, as they will be after the change in progress.
     nodes: Vec<usize>,

@@ -17,7 +17,7 @@ fn nodes(domains: &str) -> Vec<Node> {
 
 /// The first node leads.
 fn partition(number: usize, topic: usize, nodes: [usize; 3]) -> Partition {
-    let (group, leader) = (GroupId(number as u64), Some(nodes[0]));
+    let (group, leader) = (RaftGroupId(number as u64), Some(nodes[0]));
     Partition { group, topic, nodes: nodes.to_vec(), leader, pin: None, keys: 1, too_small: Vec::new(), idle: true }
 }
 

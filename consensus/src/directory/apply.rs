@@ -5,8 +5,8 @@ use quorate_proto::control::{Hello, LockProof, Permit};
 use quorate_proto::entry::FIRST_LEVEL;
 use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{
-    ClusterId, FeatureLevel, GroupId, Incarnation, LogIndex, NodeId, OperationId, PartitionNo, PermitEpoch, ReplicaId,
-    TaskId, Term, TopicId,
+    ClusterId, FeatureLevel, Incarnation, LogIndex, NodeId, OperationId, PartitionNo, PermitEpoch, RaftGroupId,
+    ReplicaId, TaskId, Term, TopicId,
 };
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
@@ -304,7 +304,7 @@ impl Directory {
             return Err(Refusal::new(Reason::InvalidArgument, what, format!("topic {name}"), action));
         }
         self.check_placements(&name, id, partitions)?;
-        topic.groups = (self.next_group.get()..).take(partitions.len()).map(GroupId).collect();
+        topic.groups = (self.next_group.get()..).take(partitions.len()).map(RaftGroupId).collect();
         self.consumer_groups.subscribe_all(consumer_groups, &topic)?;
         for (number, nodes) in (0u32..).zip(partitions) {
             let group = self.next_group;
@@ -384,7 +384,7 @@ impl Directory {
         Applied::LeaderPlacementChanged
     }
 
-    fn set_pin(&mut self, group: GroupId, node: Option<NodeId>) -> ApplyResult {
+    fn set_pin(&mut self, group: RaftGroupId, node: Option<NodeId>) -> ApplyResult {
         let Some(partition) = self.partitions.get_mut(&group) else { return Ok(Applied::Unchanged) };
         if let Some(node) = node.filter(|node| partition.replica_on(*node).is_none()) {
             let (what, action) = (format!("{node} hosts no replica"), "name a node that `partition describe` lists");
@@ -400,7 +400,7 @@ impl Directory {
 
     fn record_failover(&mut self, mut failover: Failover) -> Applied {
         // A term has only one election, but its leader can be falsely suspected more than once.
-        let key = |f: &Failover| (f.group_id, f.new_term, f.withdrawn, if f.withdrawn { f.at_us } else { 0 });
+        let key = |f: &Failover| (f.raft_group_id, f.new_term, f.withdrawn, if f.withdrawn { f.at_us } else { 0 });
         let known = |f: &&Failover| key(f) == key(&failover);
         if self.failovers.iter().rev().any(|f| known(&f)) {
             return Applied::Unchanged;
@@ -420,7 +420,12 @@ fn holds_same_lock(older: &LockProof, newer: &LockProof) -> bool {
     !older.boot_id.is_empty() && older == newer
 }
 
-fn new_partition(group: GroupId, topic: TopicId, number: PartitionNo, replicas: Vec<(ReplicaId, NodeId)>) -> Partition {
+fn new_partition(
+    group: RaftGroupId,
+    topic: TopicId,
+    number: PartitionNo,
+    replicas: Vec<(ReplicaId, NodeId)>,
+) -> Partition {
     Partition {
         group,
         topic,

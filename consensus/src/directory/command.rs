@@ -7,7 +7,7 @@ use quorate_proto::control::{ChangePhase, Hello, Permit, Retention};
 use quorate_proto::convert::ConvertError;
 use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{
-    ClusterId, DirectoryVersion, FeatureLevel, GroupId, Incarnation, NodeId, OperationId, PermitEpoch, ReplicaId,
+    ClusterId, DirectoryVersion, FeatureLevel, Incarnation, NodeId, OperationId, PermitEpoch, RaftGroupId, ReplicaId,
     TaskId, Term, TopicId,
 };
 use quorate_proto::internal as wire;
@@ -99,14 +99,14 @@ pub enum CommandKind {
     /// Lets the winner of an election serve (protocol L1).
     GrantLease {
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// The lease and its holder.
         lease: Lease,
     },
     /// Records that a leader released its term and all older ones (protocol H1, F3).
     Release {
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// The former leader.
         replica: ReplicaId,
         /// The released term.
@@ -128,7 +128,7 @@ pub enum CommandKind {
     /// Pins a partition's leader to a node, or removes the pin.
     SetPin {
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// The leader's node. `None` removes the pin.
         node: Option<NodeId>,
     },
@@ -145,7 +145,7 @@ pub enum CommandKind {
     /// Begins the replacement of a replica (protocol M1).
     BeginChange {
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// The replica to replace.
         remove: ReplicaId,
         /// The node of the new replica.
@@ -156,7 +156,7 @@ pub enum CommandKind {
     /// Promotes the new replica of a membership change, or cancels the change.
     AdvanceChange {
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// The change's task.
         task: TaskId,
         /// The next phase.
@@ -187,7 +187,7 @@ pub enum CommandKind {
     /// Ends a membership change, once the partition leader reports the intended membership.
     FinishChange {
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// The change's task.
         task: TaskId,
     },
@@ -251,14 +251,14 @@ impl DirectoryCommand {
                 permits: permits.iter().cloned().map(Into::into).collect(),
             }),
             CommandKind::GrantLease { group, lease } => Kind::Grant(wire::GrantLease {
-                group_id: group.get(),
+                raft_group_id: group.get(),
                 replica: lease.replica.get(),
                 term: lease.term.get(),
                 permit_epoch: lease.epoch.get(),
                 incarnation: lease.incarnation.get(),
             }),
             CommandKind::Release { group, replica, term, fenced: for_fence } => Kind::Release(wire::RecordRelease {
-                group_id: group.get(),
+                raft_group_id: group.get(),
                 replica: replica.get(),
                 term: term.get(),
                 for_fence: *for_fence,
@@ -271,7 +271,7 @@ impl DirectoryCommand {
                 Kind::Draining(wire::SetDraining { node: node.get(), draining: *draining })
             }
             CommandKind::SetPin { group, node } => {
-                Kind::Pin(wire::SetPin { group_id: group.get(), node: node.map_or(0, NodeId::get) })
+                Kind::Pin(wire::SetPin { raft_group_id: group.get(), node: node.map_or(0, NodeId::get) })
             }
             CommandKind::BreakGlass { permit } => {
                 Kind::BreakGlass(wire::BreakGlass { permit: Some(permit.clone().into()) })
@@ -286,21 +286,21 @@ impl DirectoryCommand {
             CommandKind::Finalize(level) => Kind::Finalize(wire::FinalizeLevel { feature_level: level.get() }),
             CommandKind::AcceptTime { forward } => Kind::AcceptTime(wire::AcceptTime { forward: *forward }),
             CommandKind::BeginChange { group, remove, node, reason } => Kind::BeginChange(wire::BeginChange {
-                group_id: group.get(),
+                raft_group_id: group.get(),
                 remove: remove.get(),
                 node: node.get(),
                 reason: reason.clone(),
             }),
             CommandKind::AdvanceChange { group, task, phase, reason: why } => {
                 Kind::AdvanceChange(wire::AdvanceChange {
-                    group_id: group.get(),
+                    raft_group_id: group.get(),
                     task: task.get(),
                     phase: phase.number(),
                     reason: why.clone(),
                 })
             }
             CommandKind::FinishChange { group, task } => {
-                Kind::FinishChange(wire::FinishChange { group_id: group.get(), task: task.get() })
+                Kind::FinishChange(wire::FinishChange { raft_group_id: group.get(), task: task.get() })
             }
         };
         let operation_id = if self.operation == OperationId::NONE {
@@ -368,7 +368,7 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
             permits: raw.permits.into_iter().map(Permit::try_from).collect::<Result<_, _>>()?,
         },
         Kind::Grant(raw) => CommandKind::GrantLease {
-            group: GroupId(raw.group_id),
+            group: RaftGroupId(raw.raft_group_id),
             lease: Lease {
                 replica: ReplicaId(raw.replica),
                 term: Term(raw.term),
@@ -377,7 +377,7 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
             },
         },
         Kind::Release(raw) => CommandKind::Release {
-            group: GroupId(raw.group_id),
+            group: RaftGroupId(raw.raft_group_id),
             replica: ReplicaId(raw.replica),
             term: Term(raw.term),
             fenced: raw.for_fence,
@@ -391,7 +391,7 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
             draining: raw.draining,
         },
         Kind::Pin(raw) => CommandKind::SetPin {
-            group: required_field(GroupId(raw.group_id).non_zero(), "SetPin", "group_id")?,
+            group: required_field(RaftGroupId(raw.raft_group_id).non_zero(), "SetPin", "raft_group_id")?,
             node: NodeId(raw.node).non_zero(),
         },
         Kind::BreakGlass(raw) => {
@@ -410,19 +410,19 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
         Kind::Finalize(raw) => CommandKind::Finalize(known_level(raw.feature_level)?),
         Kind::AcceptTime(raw) => CommandKind::AcceptTime { forward: raw.forward },
         Kind::BeginChange(raw) => CommandKind::BeginChange {
-            group: required_field(GroupId(raw.group_id).non_zero(), "BeginChange", "group_id")?,
+            group: required_field(RaftGroupId(raw.raft_group_id).non_zero(), "BeginChange", "raft_group_id")?,
             remove: required_field(ReplicaId(raw.remove).non_zero(), "BeginChange", "remove")?,
             node: required_field(NodeId(raw.node).non_zero(), "BeginChange", "node")?,
             reason: raw.reason,
         },
         Kind::AdvanceChange(raw) => CommandKind::AdvanceChange {
-            group: required_field(GroupId(raw.group_id).non_zero(), "AdvanceChange", "group_id")?,
+            group: required_field(RaftGroupId(raw.raft_group_id).non_zero(), "AdvanceChange", "raft_group_id")?,
             task: required_field(TaskId(raw.task).non_zero(), "AdvanceChange", "task")?,
             phase: required_field(ChangePhase::from_number(raw.phase), "AdvanceChange", "phase")?,
             reason: raw.reason,
         },
         Kind::FinishChange(raw) => CommandKind::FinishChange {
-            group: required_field(GroupId(raw.group_id).non_zero(), "FinishChange", "group_id")?,
+            group: required_field(RaftGroupId(raw.raft_group_id).non_zero(), "FinishChange", "raft_group_id")?,
             task: required_field(TaskId(raw.task).non_zero(), "FinishChange", "task")?,
         },
     })

@@ -2,7 +2,7 @@
 //! S2).
 
 use quorate_proto::control::{Permit, PermitKind};
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, ReplicaId, Term};
+use quorate_proto::ids::{Incarnation, NodeId, RaftGroupId, ReplicaId, Term};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::Reason;
@@ -65,7 +65,7 @@ impl Directory {
 
     /// Grants a lease if its term is higher than that of every earlier lease and has not been released (L1). A newer,
     /// unused permit does not prevent it.
-    pub(super) fn grant_lease(&mut self, group: GroupId, lease: Lease) -> Applied {
+    pub(super) fn grant_lease(&mut self, group: RaftGroupId, lease: Lease) -> Applied {
         let Some(partition) = self.partitions.get_mut(&group) else { return Applied::LeaseRefused };
         if partition.lease == Some(lease) && !partition.is_released(lease.replica, lease.term) {
             return Applied::LeaseGranted(lease);
@@ -91,7 +91,7 @@ impl Directory {
         Applied::LeaseGranted(lease)
     }
 
-    pub(super) fn release(&mut self, group: GroupId, replica: ReplicaId, term: Term) -> Applied {
+    pub(super) fn release(&mut self, group: RaftGroupId, replica: ReplicaId, term: Term) -> Applied {
         let Some(partition) = self.partitions.get_mut(&group) else { return Applied::Unchanged };
         if partition.node_of(replica).is_none() || partition.is_released(replica, term) {
             return Applied::Unchanged;

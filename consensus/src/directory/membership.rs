@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use quorate_proto::control::{ChangePhase, MembershipChange};
-use quorate_proto::ids::{GroupId, NodeId, ReplicaId, TaskId};
+use quorate_proto::ids::{NodeId, RaftGroupId, ReplicaId, TaskId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 
@@ -27,7 +27,7 @@ pub struct Task {
     /// The task's ID.
     pub id: TaskId,
     /// The partition.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The new replica and its node.
     pub add: (ReplicaId, NodeId),
     /// The replaced replica and its node.
@@ -83,7 +83,7 @@ impl Directory {
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`; `REFUSED_UNSAFE` with the reason.
-    pub fn check_change(&self, group: GroupId, remove: ReplicaId, node: NodeId) -> Result<(), Refusal> {
+    pub fn check_change(&self, group: RaftGroupId, remove: ReplicaId, node: NodeId) -> Result<(), Refusal> {
         let action = "see `quorate partition describe` and `quorate task list`";
         let subject = || format!("{}, {remove} to {node}", self.label(group));
         let Some(partition) = self.partitions.get(&group) else {
@@ -98,7 +98,7 @@ impl Directory {
     pub(super) fn begin_change(
         &mut self,
         at: LogTime,
-        group: GroupId,
+        group: RaftGroupId,
         (remove, node): (ReplicaId, NodeId),
         reason: String,
         parent: Option<TaskId>,
@@ -131,7 +131,7 @@ impl Directory {
     }
 
     /// Promotes or cancels a change whose new replica is still a learner.
-    pub(super) fn advance_change(&mut self, group: GroupId, task: TaskId, to: ChangePhase, why: String) -> Applied {
+    pub(super) fn advance_change(&mut self, group: RaftGroupId, task: TaskId, to: ChangePhase, why: String) -> Applied {
         let change = self.partitions.get_mut(&group).and_then(|p| p.change.as_mut());
         let Some(change) = change.filter(|c| c.task == task && c.phase == ChangePhase::Learn && c.phase != to) else {
             return Applied::Unchanged;
@@ -151,7 +151,7 @@ impl Directory {
         Applied::ChangeAdvanced
     }
 
-    pub(super) fn finish_change(&mut self, at: LogTime, group: GroupId, task: TaskId) -> Applied {
+    pub(super) fn finish_change(&mut self, at: LogTime, group: RaftGroupId, task: TaskId) -> Applied {
         let Some(partition) = self.partitions.get_mut(&group) else { return Applied::Unchanged };
         let over = |c: &MembershipChange| c.task == task && c.phase != ChangePhase::Learn;
         let Some(change) = partition.change.filter(over) else { return Applied::Unchanged };
@@ -169,7 +169,7 @@ impl Directory {
 
     /// Makes one replica the only member (B2). The others count as lost, whatever their disks hold, and are replaced
     /// later. A change in progress ends.
-    pub(super) fn make_sole_survivor(&mut self, at: LogTime, group: GroupId, survivor: ReplicaId) {
+    pub(super) fn make_sole_survivor(&mut self, at: LogTime, group: RaftGroupId, survivor: ReplicaId) {
         let Some(partition) = self.partitions.get_mut(&group) else { return };
         if let Some(change) = partition.change {
             let phase = if change.add == survivor { ChangePhase::Promote } else { ChangePhase::Cancel };

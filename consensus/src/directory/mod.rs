@@ -37,7 +37,8 @@ use quorate_proto::access::AccessPolicy;
 use quorate_proto::control::{Assignment, Assignments, PeerInfo};
 use quorate_proto::entry::FIRST_LEVEL;
 use quorate_proto::ids::{
-    ClusterId, DirectoryVersion, FeatureLevel, GroupId, LogIndex, NodeId, OperationId, ReplicaId, TaskId, Term, TopicId,
+    ClusterId, DirectoryVersion, FeatureLevel, LogIndex, NodeId, OperationId, RaftGroupId, ReplicaId, TaskId, Term,
+    TopicId,
 };
 use quorate_proto::settings::ClusterSettings;
 use quorate_proto::time::LogTime;
@@ -83,12 +84,12 @@ pub struct Directory {
     /// Cluster time at which an operator last accepted a clock jump (protocol W5).
     time_accepted: LogTime,
     clock_jump_accepted: LogTime,
-    next_group: GroupId,
+    next_group: RaftGroupId,
     next_replica: ReplicaId,
     nodes: BTreeMap<NodeId, Node>,
     topics: BTreeMap<TopicId, Topic>,
     topic_ids: BTreeMap<String, TopicId>,
-    partitions: BTreeMap<GroupId, Partition>,
+    partitions: BTreeMap<RaftGroupId, Partition>,
     failovers: VecDeque<Failover>,
     operations: RecentOperations,
     access: Arc<AccessPolicy>,
@@ -96,7 +97,7 @@ pub struct Directory {
     tasks: VecDeque<Task>,
     audit: AuditLog,
     /// The replicas of purged topics, with their nodes, oldest first.
-    purged: VecDeque<(GroupId, ReplicaId, NodeId)>,
+    purged: VecDeque<(RaftGroupId, ReplicaId, NodeId)>,
     /// The purged topics, oldest first.
     purged_topics: VecDeque<TopicId>,
     feature_level: FeatureLevel,
@@ -115,7 +116,7 @@ impl Default for Directory {
             created_at: LogTime::ZERO,
             time_accepted: LogTime::ZERO,
             clock_jump_accepted: LogTime::ZERO,
-            next_group: GroupId::DIRECTORY.next(),
+            next_group: RaftGroupId::DIRECTORY.next(),
             next_replica: ReplicaId(1),
             nodes: BTreeMap::new(),
             topics: BTreeMap::new(),
@@ -190,7 +191,7 @@ impl Directory {
 
     /// The partitions that have a replica on the node.
     #[must_use]
-    pub fn groups_on(&self, node: NodeId) -> Vec<GroupId> {
+    pub fn groups_on(&self, node: NodeId) -> Vec<RaftGroupId> {
         self.partitions.values().filter(|p| p.replica_on(node).is_some()).map(|p| p.group).collect()
     }
 
@@ -223,25 +224,25 @@ impl Directory {
 
     /// All partitions. Those of deleted topics are included: until the purge they have leaders and are repaired.
     #[must_use]
-    pub fn partitions(&self) -> &BTreeMap<GroupId, Partition> {
+    pub fn partitions(&self) -> &BTreeMap<RaftGroupId, Partition> {
         &self.partitions
     }
 
     /// One partition.
     #[must_use]
-    pub fn partition(&self, group: GroupId) -> Option<&Partition> {
+    pub fn partition(&self, group: RaftGroupId) -> Option<&Partition> {
         self.partitions.get(&group)
     }
 
     /// The partition's route, as it is sent to clients.
     #[must_use]
-    pub fn route_of(&self, group: GroupId) -> Route {
+    pub fn route_of(&self, group: RaftGroupId) -> Route {
         self.partitions.get(&group).map(|partition| partition.route(&self.nodes)).unwrap_or_default()
     }
 
     /// The partition's leader according to the directory: its node and its lease.
     #[must_use]
-    pub fn leader_of(&self, group: GroupId) -> Option<(NodeId, Lease)> {
+    pub fn leader_of(&self, group: RaftGroupId) -> Option<(NodeId, Lease)> {
         self.partitions.get(&group).and_then(|p| p.leader(&self.nodes))
     }
 
@@ -295,7 +296,7 @@ impl Directory {
 
     /// The partition's display name, `topic/partition`.
     #[must_use]
-    pub fn label(&self, group: GroupId) -> String {
+    pub fn label(&self, group: RaftGroupId) -> String {
         let named = self.partitions.get(&group).and_then(|p| self.topics.get(&p.topic).map(|t| (t, p)));
         named.map_or_else(|| group.to_string(), |(topic, p)| format!("{}/{}", topic.name, p.number.get()))
     }

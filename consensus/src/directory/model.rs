@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_proto::control::{Hello, LeadershipEnd, MembershipChange, Permit, Retention};
 use quorate_proto::ids::{
-    ConfigVersion, GroupId, Incarnation, NodeId, PartitionNo, PermitEpoch, ReplicaId, Term, TopicId,
+    ConfigVersion, Incarnation, NodeId, PartitionNo, PermitEpoch, RaftGroupId, ReplicaId, Term, TopicId,
 };
 use quorate_proto::slot::Partitioner;
 use quorate_proto::time::LogTime;
@@ -57,7 +57,7 @@ pub struct Topic {
     /// `namespace/name`.
     pub name: String,
     /// The group ID of each partition, indexed by partition number.
-    pub groups: Vec<GroupId>,
+    pub groups: Vec<RaftGroupId>,
     /// Cluster time of its creation.
     pub created: LogTime,
     /// The topic's retention.
@@ -84,7 +84,7 @@ pub struct Deletion {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Partition {
     /// The ID of the partition's Raft group.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The partition's topic.
     pub topic: TopicId,
     /// The partition number within the topic.
@@ -144,7 +144,7 @@ impl Partition {
     }
 
     /// The removed replicas whose data the node may delete.
-    pub fn retired_on(&self, node: NodeId) -> impl Iterator<Item = (GroupId, ReplicaId)> + '_ {
+    pub fn retired_on(&self, node: NodeId) -> impl Iterator<Item = (RaftGroupId, ReplicaId)> + '_ {
         self.retired.iter().filter(move |(_, on)| *on == node).map(|(replica, _)| (self.group, *replica))
     }
 

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use quorate_proto::control::{Permit, PermitKind};
-use quorate_proto::ids::{DirectoryVersion, GroupId, Incarnation, NodeId, PermitEpoch, ReplicaId, TaskId};
+use quorate_proto::ids::{DirectoryVersion, Incarnation, NodeId, PermitEpoch, RaftGroupId, ReplicaId, TaskId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 
@@ -54,15 +54,15 @@ impl Directory {
     pub fn with_advanced_counters(
         &self,
         own: DirectoryVersion,
-        evidence: impl Fn(GroupId) -> PartitionEvidence,
+        evidence: impl Fn(RaftGroupId) -> PartitionEvidence,
         incarnation: impl Fn(NodeId) -> Incarnation,
-        newest: (GroupId, ReplicaId),
+        newest: (RaftGroupId, ReplicaId),
     ) -> Self {
         let mut advanced = self.clone();
         advanced.version = DirectoryVersion(self.version.max(own).get().saturating_add(VERSION_JUMP));
         advanced.topology_version = advanced.version;
         advanced.reissue_access_policy();
-        advanced.next_group = GroupId(self.next_group.max(newest.0.next()).get().saturating_add(ID_JUMP));
+        advanced.next_group = RaftGroupId(self.next_group.max(newest.0.next()).get().saturating_add(ID_JUMP));
         advanced.next_replica = ReplicaId(self.next_replica.max(newest.1.next()).get().saturating_add(ID_JUMP));
         advanced.next_task = TaskId(self.next_task.get().saturating_add(ID_JUMP));
         advanced.consumer_groups.advance_epoch();

@@ -8,8 +8,8 @@ use prost::Message as _;
 use quorate_proto::control::{ChangePhase, Permit, Retention};
 use quorate_proto::entry::{FEATURE_LEVEL, FIRST_LEVEL};
 use quorate_proto::ids::{
-    ClusterId, ConfigVersion, DirectoryVersion, FeatureLevel, GroupId, Incarnation, LogIndex, NodeId, OperationId,
-    PartitionNo, PermitEpoch, ReplicaId, TaskId, Term, TopicId,
+    ClusterId, ConfigVersion, DirectoryVersion, FeatureLevel, Incarnation, LogIndex, NodeId, OperationId, PartitionNo,
+    PermitEpoch, RaftGroupId, ReplicaId, TaskId, Term, TopicId,
 };
 use quorate_proto::internal as wire;
 use quorate_proto::time::LogTime;
@@ -91,7 +91,7 @@ impl Directory {
             purged: self
                 .purged
                 .iter()
-                .map(|(g, r, n)| wire::PurgedRecord { group_id: g.get(), replica: r.get(), node: n.get() })
+                .map(|(g, r, n)| wire::PurgedRecord { raft_group_id: g.get(), replica: r.get(), node: n.get() })
                 .collect(),
         };
         state.encode_to_vec().into()
@@ -118,7 +118,7 @@ impl Directory {
             created_at: LogTime(raw.created_at_us),
             time_accepted: LogTime(raw.time_accepted_us),
             clock_jump_accepted: LogTime(raw.forward_jump_accepted_us),
-            next_group: GroupId(raw.next_group),
+            next_group: RaftGroupId(raw.next_group),
             next_replica: ReplicaId(raw.next_replica),
             // Task IDs start at 1.
             next_task: TaskId(raw.next_task.max(1)),
@@ -157,7 +157,7 @@ impl Directory {
         for record in raw.tasks {
             state.tasks.push_back(task_from_wire(record)?);
         }
-        let purged = |r: wire::PurgedRecord| (GroupId(r.group_id), ReplicaId(r.replica), NodeId(r.node));
+        let purged = |r: wire::PurgedRecord| (RaftGroupId(r.raft_group_id), ReplicaId(r.replica), NodeId(r.node));
         state.purged = raw.purged.into_iter().map(purged).collect();
         for id in raw.purged_topics {
             state.purged_topics.push_back(TopicId::from_slice(&id).ok_or_else(|| invalid_record("purged topic"))?);
@@ -176,7 +176,7 @@ fn topic_from_wire(raw: wire::TopicRecord) -> Result<Topic, SnapshotDecodeError>
         recovered: raw.recovered,
         id: TopicId::from_slice(&raw.topic_id).ok_or_else(|| invalid_record("topic id"))?,
         name: raw.name,
-        groups: raw.groups.into_iter().map(GroupId).collect(),
+        groups: raw.groups.into_iter().map(RaftGroupId).collect(),
         created: LogTime(raw.created_at_us),
         retention: Retention::from(raw.settings),
         // A deleted topic is purged before its remaining time is stored as zero.
@@ -197,7 +197,7 @@ fn partition_to_wire(p: &Partition) -> wire::PartitionRecord {
         incarnation: Incarnation::ZERO,
     });
     wire::PartitionRecord {
-        group_id: p.group.get(),
+        raft_group_id: p.group.get(),
         topic_id: Bytes::copy_from_slice(&p.topic.to_bytes()),
         partition: p.number.get(),
         replicas: p.replicas.iter().map(|(r, n)| wire::ReplicaRecord { replica: r.get(), node: n.get() }).collect(),
@@ -221,7 +221,7 @@ fn partition_to_wire(p: &Partition) -> wire::PartitionRecord {
 fn task_to_wire(task: &Task) -> wire::TaskRecord {
     wire::TaskRecord {
         task: task.id.get(),
-        group_id: task.group.get(),
+        raft_group_id: task.group.get(),
         add: task.add.0.get(),
         node: task.add.1.get(),
         remove: task.remove.0.get(),
@@ -238,7 +238,7 @@ fn task_to_wire(task: &Task) -> wire::TaskRecord {
 fn task_from_wire(raw: wire::TaskRecord) -> Result<Task, SnapshotDecodeError> {
     Ok(Task {
         id: TaskId(raw.task),
-        group: GroupId(raw.group_id),
+        group: RaftGroupId(raw.raft_group_id),
         add: (ReplicaId(raw.add), NodeId(raw.node)),
         remove: (ReplicaId(raw.remove), NodeId(raw.from_node)),
         phase: ChangePhase::from_number(raw.phase).ok_or_else(|| invalid_record("phase of a task"))?,
@@ -259,7 +259,7 @@ fn partition_from_wire(raw: wire::PartitionRecord) -> Result<Partition, Snapshot
     });
     let permits = |raw: Vec<wire::Permit>| raw.into_iter().map(Permit::try_from).collect::<Result<Vec<_>, _>>();
     Ok(Partition {
-        group: GroupId(raw.group_id).non_zero().ok_or_else(|| invalid_record("partition without group"))?,
+        group: RaftGroupId(raw.raft_group_id).non_zero().ok_or_else(|| invalid_record("partition without group"))?,
         topic: TopicId::from_slice(&raw.topic_id).ok_or_else(|| invalid_record("topic id of a partition"))?,
         number: PartitionNo(raw.partition),
         replicas: raw.replicas.into_iter().map(|r| (ReplicaId(r.replica), NodeId(r.node))).collect(),

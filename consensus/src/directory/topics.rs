@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use quorate_proto::control::Retention;
-use quorate_proto::ids::{GroupId, NodeId, OperationId, ReplicaId, TopicId};
+use quorate_proto::ids::{NodeId, OperationId, RaftGroupId, ReplicaId, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 
@@ -29,7 +29,7 @@ impl Directory {
 
     /// Whether the partition's topic is deleted. No client then depends on its leader.
     #[must_use]
-    pub fn is_deleted(&self, group: GroupId) -> bool {
+    pub fn is_deleted(&self, group: RaftGroupId) -> bool {
         let topic = self.partitions.get(&group).and_then(|partition| self.topics.get(&partition.topic));
         topic.is_some_and(|topic| topic.deleted.is_some())
     }
@@ -59,7 +59,7 @@ impl Directory {
     }
 
     /// The node's replicas of purged topics.
-    pub(super) fn purged_on(&self, node: NodeId) -> impl Iterator<Item = (GroupId, ReplicaId)> + '_ {
+    pub(super) fn purged_on(&self, node: NodeId) -> impl Iterator<Item = (RaftGroupId, ReplicaId)> + '_ {
         self.purged.iter().filter(move |(.., on)| *on == node).map(|(group, replica, _)| (*group, *replica))
     }
 
@@ -126,7 +126,7 @@ impl Directory {
             self.purged_topics.pop_front();
         }
         self.purged_topics.push_back(id);
-        let groups: BTreeSet<GroupId> = topic.groups.into_iter().collect();
+        let groups: BTreeSet<RaftGroupId> = topic.groups.into_iter().collect();
         for partition in groups.iter().filter_map(|group| self.partitions.remove(group)) {
             let replicas = partition.all_replicas().chain(partition.retired.iter().copied());
             self.purged.extend(replicas.map(|(replica, node)| (partition.group, replica, node)));

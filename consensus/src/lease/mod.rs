@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_proto::control::LeaseItem;
-use quorate_proto::ids::{GroupId, Incarnation, NodeId};
+use quorate_proto::ids::{Incarnation, NodeId, RaftGroupId};
 use quorate_proto::time::BootTime;
 
 use crate::directory::{Directory, Lease};
@@ -30,7 +30,7 @@ pub enum LeaseDecision {
 /// When each lease ends, on the observer leader's clock.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseTable {
-    expires_at: BTreeMap<GroupId, BootTime>,
+    expires_at: BTreeMap<RaftGroupId, BootTime>,
 }
 
 impl LeaseTable {
@@ -41,19 +41,19 @@ impl LeaseTable {
     }
 
     /// Records a grant or renewal whose response is sent now.
-    pub fn extend(&mut self, group: GroupId, now: BootTime, lease: Duration) {
+    pub fn extend(&mut self, group: RaftGroupId, now: BootTime, lease: Duration) {
         self.expires_at.insert(group, now + lease);
     }
 
     /// The remaining time of the lease: zero if it has expired, `None` if there was none.
     #[must_use]
-    pub fn remaining(&self, group: GroupId, now: BootTime) -> Option<Duration> {
+    pub fn remaining(&self, group: RaftGroupId, now: BootTime) -> Option<Duration> {
         self.expires_at.get(&group).map(|until| until.since(now))
     }
 
     /// True if there was a lease and it has expired (S1).
     #[must_use]
-    pub fn is_expired(&self, group: GroupId, now: BootTime) -> bool {
+    pub fn is_expired(&self, group: RaftGroupId, now: BootTime) -> bool {
         self.expires_at.get(&group).is_some_and(|until| *until <= now)
     }
 

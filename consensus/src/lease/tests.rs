@@ -9,7 +9,7 @@ use quorate_proto::ids::OperationId;
 use quorate_proto::time::LogTime;
 
 const LEASE: Duration = Duration::from_secs(8);
-const GROUP: GroupId = GroupId(2);
+const GROUP: RaftGroupId = RaftGroupId(2);
 
 fn apply(directory: &mut Directory, kind: CommandKind) {
     let index = directory.applied().0.next();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::control::{Hello, Shard};
-use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::ids::{NodeId, RaftGroupId};
 use quorate_proto::limits::{IN_MEMORY_KEY_WINDOWS, KEYS_IN_MEMORY, NODE_KEYS_MAX};
 
 use crate::node::tiering::TieringLimits;
@@ -34,7 +34,7 @@ pub struct NodeConfig {
     pub suspect_log: bool,
     /// Groups that have files here but no log. They are recreated under their old IDs, and veto elections until they
     /// have caught up with a leader that was elected since (B2).
-    pub lost_groups: BTreeSet<GroupId>,
+    pub lost_groups: BTreeSet<RaftGroupId>,
     /// The node's encoded copy of the directory; empty if it has none (M5).
     pub cached_directory: Bytes,
     /// The WAL lost flushed writes, perhaps whole groups. Any group that is missing may have been here (B2).

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_proto::control::{DiskSpace, SessionUp};
-use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::ids::{NodeId, RaftGroupId};
 use quorate_proto::time::BootTime;
 
 use crate::effect::Note;
@@ -48,7 +48,7 @@ impl Context<'_> {
         self.out.push(NodeEffect::session(ObserverTarget::All, message));
     }
 
-    pub(crate) fn note(&mut self, group: GroupId, note: Note) {
+    pub(crate) fn note(&mut self, group: RaftGroupId, note: Note) {
         self.out.push(NodeEffect::Note { group, note });
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_proto::access::AccessPolicy;
 use quorate_proto::control::{Assignment, DiskSpace, PeerInfo, Role, SessionUp};
-use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Offset, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{Incarnation, LogIndex, NodeId, Offset, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::settings::ClusterSettings;
 use quorate_proto::tiering::JobId;
@@ -165,28 +165,28 @@ pub enum NodeEffect {
     /// Append these applied entries, in order, to the active segment and the tail cache.
     Append {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The entries.
         entries: Vec<AppliedEntry>,
     },
     /// Give readers a new view. It follows the `Append` that it covers.
     View {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The view.
         view: View,
     },
     /// Store the serving deadline that readers check (F1). This precedes any effect that ends the leadership.
     ServeUntil {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// Readers may be served before this time; `ZERO` means not at all.
         until: BootTime,
     },
     /// Read entries from the WAL, then send `EntriesFetched`.
     FetchEntries {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// First index.
         from: LogIndex,
         /// One past the last.
@@ -197,7 +197,7 @@ pub enum NodeEffect {
     /// Write a checkpoint, then send `Checkpointed`.
     Checkpoint {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// Applied index.
         index: LogIndex,
         /// Its term.
@@ -208,14 +208,14 @@ pub enum NodeEffect {
     /// Put these keys into the key index, sorted by `KeyBlock::from_table`, then send `KeysIndexed`.
     IndexKeys {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The keys.
         table: Arc<KeyTable>,
     },
     /// Look up keys in the key index, then send `KeysFound`. An entry or a read is waiting for it.
     FindKeys {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// Identifies the answer.
         lookup: KeyLookupId,
         /// The positions of the keys.
@@ -224,18 +224,18 @@ pub enum NodeEffect {
     /// List the group's segments, then send `SegmentsSurveyed` (W6).
     SurveySegments {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// First offset that may still be read.
         low_watermark: Offset,
         /// First retained offset that is not in the object store.
         upload_start: Offset,
     },
     /// Start a new segment, so that the active one can be deleted in time (W6).
-    RollSegment(GroupId),
+    RollSegment(RaftGroupId),
     /// Run a job on the object store, then send `TieringJobFinished`, even if it failed or timed out.
     TieringJob {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// Identifies the job, and names the object that it writes.
         id: JobId,
         /// The job.
@@ -244,14 +244,14 @@ pub enum NodeEffect {
     /// Give readers the new remote log. It precedes the `Checkpoint` that lets storage delete segments (T3).
     RemoteLog {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The uploaded objects.
         log: RemoteLog,
     },
     /// The group has no segments, and its first one will continue a recovered history (T5).
     StartSegmentsAt {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The offset of the next record.
         offset: Offset,
         /// The digest at that offset.
@@ -260,14 +260,14 @@ pub enum NodeEffect {
     /// Build a snapshot from the newest checkpoint, then send `SnapshotBuilt`.
     BuildSnapshot {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The follower that needs it.
         to: ReplicaId,
     },
     /// Replace the group's files with a received snapshot, then send `SnapshotInstalled`.
     InstallSnapshot {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The snapshot's index.
         index: LogIndex,
         /// Its term.
@@ -278,14 +278,14 @@ pub enum NodeEffect {
     /// Delete the files of a received snapshot that will not be installed, e.g. because its sender's term is old.
     DiscardSnapshot {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The snapshot's index.
         index: LogIndex,
     },
     /// Delete a replica's data, whether or not it is still hosted (M1). This effect may be repeated.
     Retire {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The replica; another one of the group may be hosted now.
         replica: ReplicaId,
     },
@@ -293,7 +293,7 @@ pub enum NodeEffect {
     /// needed again because its replacement on this node was abandoned. This effect may be repeated.
     Reopen {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The replica.
         replica: ReplicaId,
     },
@@ -309,7 +309,7 @@ pub enum NodeEffect {
     /// A replica is quarantined (M3). Keep its files and report it.
     Quarantined {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The reason.
         reason: String,
     },
@@ -322,7 +322,7 @@ pub enum NodeEffect {
     /// An event for logs, metrics and the simulator's coverage.
     Note {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The event.
         note: Note,
     },

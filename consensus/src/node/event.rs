@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::control::SessionDown;
 use quorate_proto::entry::{BatchMeta, KeyToResolve};
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, OperationId, PersistId, ProducerId, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{LogIndex, NodeId, OperationId, PersistId, ProducerId, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::tiering::JobId;
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{ConfState, Entry};
@@ -27,7 +27,7 @@ pub struct Publish {
     /// Identifies the answer; unique within the process.
     pub ticket: Ticket,
     /// The partition.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The record batch as received. The shell has checked its header and CRC with `proto::batch`.
     pub batch: Bytes,
     /// The sender's principal, e.g. `anonymous@127.0.0.1`.
@@ -49,7 +49,7 @@ pub struct Resolve {
     /// Identifies the answer; unique within the process.
     pub ticket: Ticket,
     /// The partition.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The idempotency key.
     pub key: KeyToResolve,
     /// The sender's identity. The core sets `received`.
@@ -75,7 +75,7 @@ pub enum NodeEvent {
     /// A write is flushed.
     Persisted {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The write's ID.
         id: PersistId,
         /// When its flush ended.
@@ -105,14 +105,14 @@ pub enum NodeEvent {
         /// Identifies the answer.
         ticket: Ticket,
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
     },
     /// A linearizable read of an idempotency key's outcome (I8, R1). Unlike `Resolve`, it changes nothing.
     ReadKeyOutcome {
         /// Identifies the answer.
         ticket: Ticket,
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// The idempotency key.
         key: KeyToResolve,
     },
@@ -121,7 +121,7 @@ pub enum NodeEvent {
         /// Identifies the answer.
         ticket: Ticket,
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// The producer, in any of its sessions.
         producer: ProducerId,
         /// The caller. Only a producer's owner may read its state (A3).
@@ -145,7 +145,7 @@ pub enum NodeEvent {
     /// The result of a `FetchEntries`.
     EntriesFetched {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The first index that was requested.
         from: LogIndex,
         /// The entries; `None` if they are compacted, in which case the follower gets a snapshot.
@@ -154,7 +154,7 @@ pub enum NodeEvent {
     /// A `Checkpoint` is durable, and so are the segments up to its index. The log may be compacted up to there.
     Checkpointed {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// Applied index of the checkpoint.
         index: LogIndex,
         /// Key–value pairs to put in the same write as the compaction.
@@ -162,11 +162,11 @@ pub enum NodeEvent {
     },
     /// Old entries of these groups keep WAL files from being purged. The groups drop the checkpointed entries that they
     /// retain for followers.
-    CompactionRequested(Vec<GroupId>),
+    CompactionRequested(Vec<RaftGroupId>),
     /// The result of a `BuildSnapshot`: the snapshot is ready in storage.
     SnapshotBuilt {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The follower that needs it.
         to: ReplicaId,
         /// The snapshot's index.
@@ -181,7 +181,7 @@ pub enum NodeEvent {
     /// Sending a snapshot has ended.
     SnapshotSent {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The follower.
         to: ReplicaId,
         /// The follower received and accepted all of it.
@@ -190,7 +190,7 @@ pub enum NodeEvent {
     /// The result of an `InstallSnapshot`: the snapshot's files are in place and flushed.
     SnapshotInstalled {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The snapshot's index.
         index: LogIndex,
         /// The state machine in the snapshot, including its key runs.
@@ -201,21 +201,21 @@ pub enum NodeEvent {
     /// The size of a group's storage queue, for backpressure.
     StorageBacklog {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// Bytes that are not written yet.
         bytes: u64,
     },
     /// The result of an `IndexKeys`: `FindKeys` can now find those keys.
     KeysIndexed {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The position of each key.
         block: Arc<KeyBlock>,
     },
     /// The result of a `FindKeys`.
     KeysFound {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The lookup's ID.
         lookup: KeyLookupId,
         /// The key at each requested position.
@@ -224,14 +224,14 @@ pub enum NodeEvent {
     /// The result of a `SurveySegments`.
     SegmentsSurveyed {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// Its segments on disk.
         survey: SegmentSurvey,
     },
     /// The result of a `TieringJob`.
     TieringJobFinished {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The job's ID.
         id: JobId,
         /// Its outcome.
@@ -240,7 +240,7 @@ pub enum NodeEvent {
     /// A group's stored records are damaged (B6). Its replica is quarantined.
     StorageDamaged {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// What was found.
         reason: String,
     },

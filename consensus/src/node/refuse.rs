@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_proto::control::{Assignment, DiskSpace, OverloadLevel};
-use quorate_proto::ids::{GroupId, NodeId, Term};
+use quorate_proto::ids::{NodeId, RaftGroupId, Term};
 use quorate_proto::refusal::{Reason, Refusal};
 
 /// The retry delay when the end of the condition is unknown. New routes usually reach the client sooner.
@@ -23,7 +23,7 @@ pub(crate) fn subject(assignment: &Assignment) -> String {
 }
 
 /// The partition is not hosted here.
-pub(crate) fn not_hosted(group: GroupId, node: NodeId) -> Refusal {
+pub(crate) fn not_hosted(group: RaftGroupId, node: NodeId) -> Refusal {
     Refusal::new(
         Reason::StaleIncarnation,
         "this node hosts no replica of the partition",

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 use quorate_proto::time::BootTime;
 
 use crate::node::partition_replica::PartitionReplica;
@@ -21,13 +21,13 @@ const PAUSE_TICKS: u32 = 4;
 #[derive(Debug)]
 pub(crate) struct Scheduler {
     /// Partitions with work at the end of this iteration.
-    to_flush: Vec<GroupId>,
+    to_flush: Vec<RaftGroupId>,
     /// Partitions that must be reported to the observers at the end of this iteration (P2).
-    to_report: Vec<GroupId>,
+    to_report: Vec<RaftGroupId>,
     /// The next tick of each live partition, sorted by group. A vector, because it is scanned 100 times a second.
-    ticks: Vec<(GroupId, BootTime)>,
+    ticks: Vec<(RaftGroupId, BootTime)>,
     /// Partitions with unflushed writes (B4).
-    writing: BTreeSet<GroupId>,
+    writing: BTreeSet<RaftGroupId>,
     last_tick: BootTime,
     next_tick: BootTime,
 }
@@ -54,7 +54,7 @@ impl Scheduler {
     }
 
     /// The partitions whose tick is due.
-    pub(crate) fn due(&self, now: BootTime) -> Vec<GroupId> {
+    pub(crate) fn due(&self, now: BootTime) -> Vec<RaftGroupId> {
         self.ticks.iter().filter(|(_, at)| *at <= now).map(|(group, _)| *group).collect()
     }
 
@@ -90,30 +90,30 @@ impl Scheduler {
         }
     }
 
-    pub(crate) fn take_flushes(&mut self) -> Vec<GroupId> {
+    pub(crate) fn take_flushes(&mut self) -> Vec<RaftGroupId> {
         std::mem::take(&mut self.to_flush)
     }
 
     /// Takes back the buffer of [`Self::take_flushes`]. Partitions queued since then wait for the next iteration.
-    pub(crate) fn recycle_flushes(&mut self, mut buffer: Vec<GroupId>) {
+    pub(crate) fn recycle_flushes(&mut self, mut buffer: Vec<RaftGroupId>) {
         buffer.clear();
         buffer.append(&mut self.to_flush);
         self.to_flush = buffer;
     }
 
-    pub(crate) fn queue_report(&mut self, group: GroupId) {
+    pub(crate) fn queue_report(&mut self, group: RaftGroupId) {
         self.to_report.push(group);
     }
 
     /// The partitions to report, sorted and without duplicates.
-    pub(crate) fn take_reports(&mut self) -> Vec<GroupId> {
+    pub(crate) fn take_reports(&mut self) -> Vec<RaftGroupId> {
         let mut groups = std::mem::take(&mut self.to_report);
         groups.sort_unstable();
         groups.dedup();
         groups
     }
 
-    pub(crate) fn set_writing(&mut self, group: GroupId, writing: bool) {
+    pub(crate) fn set_writing(&mut self, group: RaftGroupId, writing: bool) {
         if writing {
             self.writing.insert(group);
         } else {
@@ -122,12 +122,12 @@ impl Scheduler {
     }
 
     /// The partitions with unflushed writes.
-    pub(crate) fn writing(&self) -> impl Iterator<Item = GroupId> + '_ {
+    pub(crate) fn writing(&self) -> impl Iterator<Item = RaftGroupId> + '_ {
         self.writing.iter().copied()
     }
 
     /// The partition is no longer live on this node.
-    pub(crate) fn remove(&mut self, group: GroupId) {
+    pub(crate) fn remove(&mut self, group: RaftGroupId) {
         self.ticks.retain(|(scheduled, _)| *scheduled != group);
         self.writing.remove(&group);
     }

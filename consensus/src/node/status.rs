@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_proto::control::{Assignment, DiskSpace, ReplicaReport, Role};
-use quorate_proto::ids::{GroupId, LogIndex};
+use quorate_proto::ids::{LogIndex, RaftGroupId};
 use quorate_proto::time::{BootTime, LogTime};
 
 /// The state of one replica.
@@ -101,7 +101,7 @@ pub struct NodeStatus {
     /// Bytes of publishes that are admitted and not yet answered.
     pub pending_bytes: u64,
     /// The quarantined groups (M3).
-    pub quarantined: Vec<GroupId>,
+    pub quarantined: Vec<RaftGroupId>,
     /// Counters since the start.
     pub counters: NodeCounters,
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::control::{Assignment, Retention};
 use quorate_proto::groups::BadName;
-use quorate_proto::ids::{ConfigVersion, GroupId, NodeId, PartitionNo, ReplicaId, TopicId};
+use quorate_proto::ids::{ConfigVersion, NodeId, PartitionNo, RaftGroupId, ReplicaId, TopicId};
 use quorate_proto::internal;
 
 use crate::node::config::StateMachineImage;
@@ -24,7 +24,7 @@ pub struct BadAssignment(String);
 #[must_use]
 pub fn encode_assignment(assignment: &Assignment) -> Bytes {
     internal::Assignment {
-        group_id: assignment.group.get(),
+        raft_group_id: assignment.group.get(),
         replica: assignment.replica.get(),
         topic: assignment.topic.clone(),
         topic_id: Bytes::copy_from_slice(&assignment.topic_id.to_bytes()),
@@ -57,7 +57,7 @@ pub fn decode_assignment(bytes: Bytes) -> Result<Assignment, BadAssignment> {
     Ok(Assignment {
         partitioner: stored.partitioner(),
         recovered: stored.recovered,
-        group: GroupId(stored.group_id),
+        group: RaftGroupId(stored.raft_group_id),
         replica: ReplicaId(stored.replica),
         topic: stored.topic,
         topic_id,
@@ -103,7 +103,7 @@ mod tests {
             partition_count: 1,
             partitioner: quorate_proto::slot::Partitioner::Murmur2,
             recovered: true,
-            group: GroupId(7),
+            group: RaftGroupId(7),
             replica: ReplicaId(12),
             topic: "default/orders".into(),
             topic_id: TopicId(99),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_proto::audit::RESULT_OK;
 use quorate_proto::control::{ObserverInfo, SessionDown};
-use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, OperationId, Term, Ticket};
+use quorate_proto::ids::{Incarnation, LogIndex, NodeId, OperationId, RaftGroupId, Term, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::AuditRecord;
@@ -275,7 +275,7 @@ impl<P: Policy> Context<'_, P> {
     }
 
     /// Starts a new lease period for the partition.
-    pub fn extend_lease(&mut self, group: GroupId) {
+    pub fn extend_lease(&mut self, group: RaftGroupId) {
         self.state.lease_table.extend(group, self.now, self.state.cfg.timing.lease);
     }
 

@@ -5,7 +5,7 @@ use quorate_proto::access::PolicyChange;
 use quorate_proto::control::{ExitNotice, LastHeard, Retention, RetentionChange, SessionUp};
 use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{
-    GroupId, LogIndex, NodeId, OperationId, PartitionNo, PersistId, TaskId, Term, Ticket, TopicId,
+    LogIndex, NodeId, OperationId, PartitionNo, PersistId, RaftGroupId, TaskId, Term, Ticket, TopicId,
 };
 use quorate_proto::slot::Partitioner;
 use quorate_proto::time::LogTime;
@@ -180,8 +180,8 @@ pub enum ObserverEvent {
     Gossip(LastHeard),
     /// The write `id` is flushed.
     Persisted {
-        /// Always [`GroupId::DIRECTORY`].
-        group: GroupId,
+        /// Always [`RaftGroupId::DIRECTORY`].
+        group: RaftGroupId,
         /// The write.
         id: PersistId,
     },

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_proto::ids::{GroupId, Incarnation, PersistId, ReplicaId};
+use quorate_proto::ids::{Incarnation, PersistId, RaftGroupId, ReplicaId};
 use quorate_proto::time::BootTime;
 
 use crate::timing::Timing;
@@ -33,7 +33,7 @@ pub const CACHE_BYTES: usize = 16 * 1024 * 1024;
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
     /// The Raft group. Messages of other groups are never stepped (M3).
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// This replica.
     pub me: ReplicaId,
     /// Incarnation of this replica's node (B1).

@@ -11,7 +11,7 @@ use quorate_consensus::envelope::{
 };
 use quorate_proto::control::{DiskSpace, LeadershipEnd, Permit};
 use quorate_proto::convert::ConvertError;
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, OperationId, PermitEpoch, ReplicaId, Ticket};
+use quorate_proto::ids::{Incarnation, NodeId, OperationId, PermitEpoch, RaftGroupId, ReplicaId, Ticket};
 use quorate_proto::internal;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
@@ -52,7 +52,7 @@ pub(super) fn encode_with_scratch(envelope: &Envelope, scratch: &mut BytesMut) -
     let message = encode_message(&envelope.message, scratch);
     let (publishes, answers) = envelope.forwarded.as_deref().map(forwarded_to_wire).unwrap_or_default();
     internal::Envelope {
-        group_id: envelope.group.get(),
+        raft_group_id: envelope.group.get(),
         from_replica: envelope.from.get(),
         to_replica: envelope.to.get(),
         from_incarnation: envelope.from_incarnation.get(),
@@ -185,7 +185,7 @@ pub fn decode(wire: internal::Envelope) -> Result<Envelope, CodecError> {
     }
     let stamp = |value: u64| (value != 0).then_some(BootTime(value));
     Ok(Envelope {
-        group: GroupId(wire.group_id).non_zero().ok_or(CodecError::Field("no group"))?,
+        group: RaftGroupId(wire.raft_group_id).non_zero().ok_or(CodecError::Field("no group"))?,
         from: ReplicaId(wire.from_replica).non_zero().ok_or(CodecError::Field("no sender"))?,
         to: ReplicaId(wire.to_replica).non_zero().ok_or(CodecError::Field("no receiver"))?,
         from_incarnation: Incarnation(wire.from_incarnation),

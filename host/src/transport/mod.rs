@@ -34,7 +34,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_consensus::envelope::{Envelope, TrafficClass};
 use quorate_proto::control::LastHeard;
-use quorate_proto::ids::{ClusterId, GroupId, Incarnation, NodeId, ReplicaId};
+use quorate_proto::ids::{ClusterId, Incarnation, NodeId, RaftGroupId, ReplicaId};
 use quorate_tls::NodeTls;
 use tokio::runtime::Handle;
 
@@ -116,12 +116,12 @@ pub trait PeerSink: Send + Sync + 'static {
     fn peer_lost(&self, peer: NodeId);
 
     /// An outgoing snapshot transfer ended. `ok` means that the peer received and accepted all of it.
-    fn snapshot_sent(&self, peer: NodeId, group: GroupId, to: ReplicaId, ok: bool) {
+    fn snapshot_sent(&self, peer: NodeId, group: RaftGroupId, to: ReplicaId, ok: bool) {
         let _ = (peer, group, to, ok);
     }
 
     /// The peer rejected a snapshot, or it could not be read. The local files may be damaged (B6).
-    fn snapshot_refused(&self, peer: NodeId, group: GroupId) {
+    fn snapshot_refused(&self, peer: NodeId, group: RaftGroupId) {
         let _ = (peer, group);
     }
 

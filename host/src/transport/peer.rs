@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_consensus::envelope::{Envelope, TrafficClass};
 use quorate_proto::control::LastHeard;
-use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
+use quorate_proto::ids::{NodeId, RaftGroupId, ReplicaId};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
@@ -18,7 +18,7 @@ pub(super) struct Peer {
     control: FrameSender,
     bulk: FrameSender,
     /// The latest transfer to each replica.
-    snapshots: BTreeMap<(GroupId, ReplicaId), AbortHandle>,
+    snapshots: BTreeMap<(RaftGroupId, ReplicaId), AbortHandle>,
     /// Whether the last push or flush overflowed a queue.
     overflowed: bool,
 }

@@ -57,7 +57,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_consensus::effect::{PersistWrite, RecoveredLog};
 use quorate_consensus::replica::{recover_log, Quarantine, META_KEY};
-use quorate_proto::ids::{GroupId, LogIndex, PersistId};
+use quorate_proto::ids::{LogIndex, PersistId, RaftGroupId};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{Entry, HardState};
 
@@ -136,12 +136,12 @@ pub enum WalRequest {
     /// Deletes all entries and keys of a group that is no longer hosted. There is no notice.
     DeleteGroup {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
     },
     /// Reads entries `from..to` on a separate thread. Completes with [`WalNotice::Fetched`].
     Fetch {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// First index.
         from: LogIndex,
         /// One past the last index.
@@ -157,7 +157,7 @@ pub enum WalNotice {
     /// The write is flushed (W1).
     Persisted {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The ID of the write.
         id: PersistId,
         /// When its flush ended.
@@ -178,7 +178,7 @@ pub enum WalNotice {
     /// The result of a fetch.
     Fetched {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The first index requested.
         from: LogIndex,
         /// The entries, or `None` if the range is compacted, missing or unreadable.
@@ -186,7 +186,7 @@ pub enum WalNotice {
     },
     /// Entries of these groups prevent old files from being purged, so the groups should compact. Repeated until they
     /// do.
-    CompactionNeeded(Vec<GroupId>),
+    CompactionNeeded(Vec<RaftGroupId>),
 }
 
 /// Receives the log's notices and failures. The methods run on the log's threads; they should post to a mailbox and
@@ -266,7 +266,7 @@ pub struct TailTruncation {
 #[derive(Debug, Default)]
 pub struct Recovered {
     /// The state of each group.
-    pub groups: BTreeMap<GroupId, RecoveredGroup>,
+    pub groups: BTreeMap<RaftGroupId, RecoveredGroup>,
     /// What was truncated, if anything. Preallocated zeros do not count.
     pub tail_truncation: Option<TailTruncation>,
     /// The number of files flushed at open (B1).

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use protobuf::Message;
 use quorate_consensus::replica::{recover_log, META_KEY};
-use quorate_proto::ids::{GroupId, LogIndex, Term};
+use quorate_proto::ids::{LogIndex, RaftGroupId, Term};
 use raft::eraftpb::{Entry, HardState};
 use raft_engine::env::FileSystem;
 use raft_engine::{Command, Engine, Error, LogBatch, MessageExt};
@@ -39,16 +39,16 @@ pub(super) fn flushes<F: FileSystem>(engine: &Engine<F>) -> u64 {
 }
 
 /// Reads the entries and keys of every group.
-pub(super) fn groups<F: FileSystem>(engine: &Engine<F>) -> Result<BTreeMap<GroupId, RecoveredGroup>, String> {
-    let of = |id| move |reason| format!("{}: {reason}", GroupId(id));
+pub(super) fn groups<F: FileSystem>(engine: &Engine<F>) -> Result<BTreeMap<RaftGroupId, RecoveredGroup>, String> {
+    let of = |id| move |reason| format!("{}: {reason}", RaftGroupId(id));
     let mut ids = engine.raft_groups();
     ids.sort_unstable();
     let mut groups = BTreeMap::new();
     for id in ids.into_iter().filter(|&id| id != META_GROUP) {
-        groups.insert(GroupId(id), without_entries(engine, id).map_err(of(id))?);
+        groups.insert(RaftGroupId(id), without_entries(engine, id).map_err(of(id))?);
     }
     read_in_file_order(engine, &mut groups);
-    for (GroupId(id), group) in &mut groups {
+    for (RaftGroupId(id), group) in &mut groups {
         read_remaining(engine, *id, group).map_err(of(*id))?;
     }
     Ok(groups)
@@ -69,9 +69,9 @@ fn unread<F: FileSystem>(engine: &Engine<F>, id: u64, group: &RecoveredGroup) ->
 /// Reads the entries of all groups in one pass over the files. raft-engine reads and verifies a whole record for each
 /// entry and caches only the last one, so reading group by group would load each record once per group. A group stops
 /// at its first unreadable entry.
-fn read_in_file_order<F: FileSystem>(engine: &Engine<F>, groups: &mut BTreeMap<GroupId, RecoveredGroup>) {
+fn read_in_file_order<F: FileSystem>(engine: &Engine<F>, groups: &mut BTreeMap<RaftGroupId, RecoveredGroup>) {
     // Groups, ordered by the position of their next entry. `None` means that it is not known yet.
-    let mut waiting: BTreeSet<(Option<RecordPosition>, GroupId)> = groups.keys().map(|id| (None, *id)).collect();
+    let mut waiting: BTreeSet<(Option<RecordPosition>, RaftGroupId)> = groups.keys().map(|id| (None, *id)).collect();
     while let Some((mut due, id)) = waiting.pop_first() {
         let group = groups.get_mut(&id).expect("only known groups are queued");
         while let Some((next, _)) = unread(engine, id.get(), group) {

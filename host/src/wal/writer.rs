@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use protobuf::Message;
 use quorate_consensus::effect::PersistWrite;
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 use quorate_proto::time::BootTime;
 use raft_engine::{Command, Config, Engine, Error, LogBatch, ReadableSize, RecoveryMode};
 
@@ -291,7 +291,7 @@ impl Writer {
     /// the time at which earlier records of this group commit were appended, if there are any.
     fn flush(&self, batch: &mut LogBatch, began: Option<BootTime>, flushes: &mut u64) -> (BootTime, Duration) {
         *flushes += 1;
-        self.put(batch, GroupId(META_GROUP), FLUSHES, flushes.to_be_bytes().to_vec());
+        self.put(batch, RaftGroupId(META_GROUP), FLUSHES, flushes.to_be_bytes().to_vec());
         let started = began.unwrap_or_else(|| self.shared.flush_begins());
         self.append(batch, true);
         let at = self.shared.flush_ended();
@@ -333,7 +333,7 @@ impl Writer {
         }
     }
 
-    fn put(&self, batch: &mut LogBatch, group: GroupId, key: &str, value: Vec<u8>) {
+    fn put(&self, batch: &mut LogBatch, group: RaftGroupId, key: &str, value: Vec<u8>) {
         if let Err(error) = batch.put(group.get(), key.as_bytes().to_vec(), value) {
             self.shared.poison(&format!("{group}: key `{key}` cannot be stored: {error}"));
         }
@@ -363,7 +363,7 @@ impl Writer {
             self.flush(&mut batch, None, flushes);
         }
         if !held_by_entries.is_empty() {
-            let groups = held_by_entries.into_iter().map(GroupId).collect();
+            let groups = held_by_entries.into_iter().map(RaftGroupId).collect();
             self.shared.notify(vec![WalNotice::CompactionNeeded(groups)]);
         }
         fresh
@@ -377,7 +377,7 @@ impl Writer {
         });
         let put = scanned.and_then(|()| pairs.into_iter().try_for_each(|(key, value)| batch.put(id, key, value)));
         if let Err(error) = put {
-            self.shared.poison(&format!("{}: cannot rewrite its keys: {error}", GroupId(id)));
+            self.shared.poison(&format!("{}: cannot rewrite its keys: {error}", RaftGroupId(id)));
         }
     }
 }

@@ -202,7 +202,11 @@ impl Cluster {
             let leader = routes.node(NodeId(route.leader_node));
             let leader = leader.ok_or_else(|| refusal(Reason::NoLeader, "the partition has no leader"))?;
             let channel = self.channel(Role::DataNode, NodeId(leader.id), &leader.address).await?;
-            call(channel, v1::Partition { topic: topic.full_name.clone(), partition, group_id: route.group_id }).await
+            call(
+                channel,
+                v1::Partition { topic: topic.full_name.clone(), partition, raft_group_id: route.raft_group_id },
+            )
+            .await
         };
         // The routes can be ahead of the leader.
         retry(attempt, |refusal| is_transient(refusal) || refusal.reason == Reason::UnknownTopic).await

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::protocol::StrBytes;
-use quorate_proto::ids::{GroupId, NodeId, PartitionNo};
+use quorate_proto::ids::{NodeId, PartitionNo, RaftGroupId};
 use quorate_proto::v1::{self, NodeState};
 use quorate_server::broker::PartitionRef;
 use uuid::Uuid;
@@ -31,7 +31,7 @@ impl Topic {
     /// `None` if the topic has no such partition.
     pub fn partition(&self, number: i32) -> Option<PartitionRef> {
         let route = self.partitions.get(usize::try_from(number).ok()?)?;
-        let (partition, group) = (PartitionNo(route.partition), Some(GroupId(route.group_id)));
+        let (partition, group) = (PartitionNo(route.partition), Some(RaftGroupId(route.raft_group_id)));
         Some(PartitionRef { topic: self.full_name.clone(), partition, group })
     }
 }

@@ -20,7 +20,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::ResponseError;
 use quorate_proto::access::Right;
 use quorate_proto::batch::BatchIdentity;
-use quorate_proto::ids::{GroupId, ProducerId};
+use quorate_proto::ids::{ProducerId, RaftGroupId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::record_exception::Kind;
 use quorate_server::broker::{PartitionRef, PublishRequest, Publisher, Receipt};
@@ -63,7 +63,7 @@ struct Producer {
 
 /// The idempotent producers of one connection. This is only a cache: the partitions detect duplicates.
 #[derive(Default)]
-pub(crate) struct Producers(HashMap<(Option<GroupId>, ProducerId), Producer>);
+pub(crate) struct Producers(HashMap<(Option<RaftGroupId>, ProducerId), Producer>);
 
 /// A batch that the broker has taken.
 struct InFlight {

@@ -15,7 +15,7 @@ use quorate_host::tls::NodeTls;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
 use quorate_host::wal::{NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalListener, WalProfile};
 use quorate_proto::control::{LogIntegrity, ObserverInfo};
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, Ticket};
+use quorate_proto::ids::{LogIndex, NodeId, RaftGroupId, Ticket};
 use quorate_proto::time::BootTime;
 use tokio::sync::watch;
 
@@ -133,7 +133,7 @@ fn recover(
         Ok((wal, mut recovered)) => {
             let verdict = log_integrity::assess(before, &recovered, data_dir.since_log_check());
             persist_verdict(dir, &verdict)?;
-            let group = recovered.groups.remove(&GroupId::DIRECTORY).unwrap_or_default();
+            let group = recovered.groups.remove(&RaftGroupId::DIRECTORY).unwrap_or_default();
             match build_core(config, data_dir, group, verdict.integrity, clock.now()) {
                 Ok((core, snapshots)) => return Ok(RecoveredState { wal: Arc::new(wal), core, snapshots }),
                 Err(ObserverError::Directory(why)) => {

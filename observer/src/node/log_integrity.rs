@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use quorate_host::data_dir::{SinceLogCheck, LOG_CHECK_INTERRUPTED};
 use quorate_host::wal::Recovered;
 use quorate_proto::control::LogIntegrity;
-use quorate_proto::ids::{GroupId, Incarnation};
+use quorate_proto::ids::{Incarnation, RaftGroupId};
 
 /// Name of the marker file.
 const MARKER_FILE: &str = "SUSPECT";
@@ -42,7 +42,7 @@ pub(super) fn assess(
     recovered: &Recovered,
     since: SinceLogCheck,
 ) -> IntegrityVerdict {
-    let has_log = recovered.groups.get(&GroupId::DIRECTORY).is_some_and(|group| group.hard_state.is_some());
+    let has_log = recovered.groups.get(&RaftGroupId::DIRECTORY).is_some_and(|group| group.hard_state.is_some());
     let missing = recovered.flushes_missing;
     let cut = recovered.tail_truncation.as_ref().filter(|cut| cut.lost_flushed || since != SinceLogCheck::SameBoot);
     let found = if !has_log && missing > 0 {
@@ -139,7 +139,7 @@ mod tests {
         let group = RecoveredGroup { hard_state: has_log.then(Default::default), ..RecoveredGroup::default() };
         let tail_cut =
             cut.map(|lost| TailTruncation { file: "f".into(), valid_bytes: 1, dropped_bytes: 2, lost_flushed: lost });
-        let groups = [(GroupId::DIRECTORY, group)].into();
+        let groups = [(RaftGroupId::DIRECTORY, group)].into();
         Recovered { groups, flushes_missing: missing, tail_truncation: tail_cut, ..Recovered::default() }
     }
 

@@ -119,7 +119,7 @@ fn describe_partition(
         directory_version: directory.version().get(),
         topic: topic.name.clone(),
         partition: partition.number.get(),
-        group_id: partition.group.get(),
+        raft_group_id: partition.group.get(),
         leader_node: leader.map_or(0, |(node, _)| node.get()),
         leader: leader.map(|(node, _)| name_of(core, node)).unwrap_or_default(),
         epoch: partition.lease.map_or(0, |lease| lease.term.get()),

@@ -3,7 +3,7 @@
 use super::Retention;
 use crate::groups::GroupDirective;
 use crate::ids::{
-    ConfigVersion, DirectoryVersion, FeatureLevel, GroupId, Incarnation, NodeId, PartitionNo, ReplicaId, TaskId,
+    ConfigVersion, DirectoryVersion, FeatureLevel, Incarnation, NodeId, PartitionNo, RaftGroupId, ReplicaId, TaskId,
     TopicId,
 };
 use crate::slot::Partitioner;
@@ -56,7 +56,7 @@ pub struct ChangeReport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
     /// The partition's Raft group.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The replica that this node hosts.
     pub replica: ReplicaId,
     /// `namespace/name`.
@@ -110,7 +110,7 @@ pub struct Assignments {
     /// Replicas of the receiving node.
     pub replicas: Vec<Assignment>,
     /// Replicas on the receiving node that have been replaced. Their data can be deleted (M1).
-    pub retired: Vec<(GroupId, ReplicaId)>,
+    pub retired: Vec<(RaftGroupId, ReplicaId)>,
     /// The cluster's finalized feature level; zero means the first. Nothing that needs a higher level may be written to
     /// a log.
     pub feature_level: FeatureLevel,

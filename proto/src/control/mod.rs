@@ -15,8 +15,8 @@ mod stall;
 use bytes::Bytes;
 
 use crate::ids::{
-    ClusterId, ConfigVersion, DirectoryVersion, DiskId, FeatureLevel, GroupId, Incarnation, LogIndex, NodeId, Offset,
-    PermitEpoch, ReplicaId, Term,
+    ClusterId, ConfigVersion, DirectoryVersion, DiskId, FeatureLevel, Incarnation, LogIndex, NodeId, Offset,
+    PermitEpoch, RaftGroupId, ReplicaId, Term,
 };
 use crate::time::{BootTime, LogTime};
 
@@ -90,7 +90,7 @@ pub struct FlushedPosition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permit {
     /// The partition.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// Increases with each permit of the partition. At most one leader is elected per epoch.
     pub epoch: PermitEpoch,
     /// The only replica that may campaign under this permit.
@@ -141,7 +141,7 @@ pub enum Role {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaReport {
     /// The partition.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The replica.
     pub replica: ReplicaId,
     /// Its Raft term.
@@ -250,7 +250,7 @@ pub struct Heartbeat {
     /// How many of the keys that its topics guarantee are already on its disk.
     pub guaranteed_keys_stored: u64,
     /// Incoming snapshot transfers, each with the bytes received so far.
-    pub incoming_snapshots: Vec<(GroupId, u64)>,
+    pub incoming_snapshots: Vec<(RaftGroupId, u64)>,
     /// Peers whose links this node has found to be slow (S4).
     pub degraded_peers: Vec<NodeId>,
     /// The limit on client connections, if it has been reached recently.
@@ -261,7 +261,7 @@ pub struct Heartbeat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaseItem {
     /// The partition.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The requesting leader.
     pub replica: ReplicaId,
     /// Its term.
@@ -304,7 +304,7 @@ pub struct LeaseResponse {
     /// When an operator last accepted a forward clock jump; zero = never or unknown.
     pub forward_jump_accepted: LogTime,
     /// One verdict per item.
-    pub results: Vec<(GroupId, Term, LeaseVerdict)>,
+    pub results: Vec<(RaftGroupId, Term, LeaseVerdict)>,
 }
 
 /// Identifies a data node. It is the first message of a session.
@@ -383,7 +383,7 @@ pub enum SessionUp {
     /// A leader has released its term, for a handoff (H1) or because it was fenced (F3).
     Release {
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// The former leader.
         replica: ReplicaId,
         /// The released term.
@@ -396,7 +396,7 @@ pub enum SessionUp {
     /// A replica's election timeout has expired, and it asks the observers to issue a permit (V4).
     RequestPermit {
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// The requesting replica.
         replica: ReplicaId,
     },
@@ -462,7 +462,7 @@ pub enum SessionDown {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FailoverTimings {
     /// The partition.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The new term.
     pub term: Term,
     /// The permit used.

@@ -1,6 +1,6 @@
 //! The division of a data node's partitions among its shards.
 
-use crate::ids::GroupId;
+use crate::ids::RaftGroupId;
 
 /// One of the event loops of a data node. Each owns some of the node's replicas, and reports them in its own heartbeats.
 /// The number of shards is not stored, so it may differ between nodes and change with a restart.
@@ -34,7 +34,7 @@ impl Shard {
     /// This is Fibonacci hashing (Knuth, *The Art of Computer Programming*, vol. 3, 6.4). Placement gives a node every
     /// second or third group, for which a remainder would leave shards empty.
     #[must_use]
-    pub fn of(group: GroupId, count: u32) -> Self {
+    pub fn of(group: RaftGroupId, count: u32) -> Self {
         let fraction = group.get().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
         Self { index: ((fraction * u64::from(count)) >> 32) as u32, count }
     }
@@ -65,7 +65,7 @@ impl Shard {
 
     /// Whether the group's replica belongs to this shard.
     #[must_use]
-    pub fn owns(self, group: GroupId) -> bool {
+    pub fn owns(self, group: RaftGroupId) -> bool {
         Self::of(group, self.count) == self
     }
 }
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn groups_at_any_small_stride_are_spread_over_all_shards() {
         for (count, stride) in (1..=8).flat_map(|count| (1..=6).map(move |stride| (count, stride))) {
-            let groups = || (0..120).map(|number| GroupId(2 + number * stride));
+            let groups = || (0..120).map(|number| RaftGroupId(2 + number * stride));
             for shard in Shard::all(count) {
                 let owned = groups().filter(|group| shard.owns(*group)).count();
                 assert!(owned.abs_diff(120 / count as usize) <= 3, "{shard:?}, stride {stride}: {owned}");

@@ -8,7 +8,7 @@ use crate::control::{
     PermitKind, PlannedHandoff, RejoinInfo,
 };
 use crate::ids::{
-    ConfigVersion, DiskId, FeatureLevel, GroupId, Incarnation, LogIndex, NodeId, PermitEpoch, ReplicaId, Term,
+    ConfigVersion, DiskId, FeatureLevel, Incarnation, LogIndex, NodeId, PermitEpoch, RaftGroupId, ReplicaId, Term,
 };
 use crate::internal as wire;
 use crate::time::{BootTime, LogTime};
@@ -47,7 +47,7 @@ impl TryFrom<wire::LeadershipEnd> for LeadershipEnd {
 impl From<Permit> for wire::Permit {
     fn from(permit: Permit) -> Self {
         Self {
-            group_id: permit.group.get(),
+            raft_group_id: permit.group.get(),
             epoch: permit.epoch.get(),
             candidate: permit.candidate.get(),
             candidate_incarnation: permit.candidate_incarnation.get(),
@@ -97,7 +97,7 @@ impl TryFrom<wire::Permit> for Permit {
 
     fn try_from(raw: wire::Permit) -> Result<Self, ConvertError> {
         Ok(Self {
-            group: required(GroupId(raw.group_id).non_zero(), "Permit", "group_id")?,
+            group: required(RaftGroupId(raw.raft_group_id).non_zero(), "Permit", "raft_group_id")?,
             epoch: required(PermitEpoch(raw.epoch).non_zero(), "Permit", "epoch")?,
             candidate: required(ReplicaId(raw.candidate).non_zero(), "Permit", "candidate")?,
             candidate_incarnation: Incarnation(raw.candidate_incarnation),

@@ -7,14 +7,14 @@ use crate::control::{
     DiskSpace, Heartbeat, KeyHorizon, LeaseItem, LeaseRequest, LeaseResponse, LeaseVerdict, OverloadLevel,
     ReplicaReport, Role, Stall, StallCause,
 };
-use crate::ids::{ConfigVersion, GroupId, LogIndex, NodeId, Offset, PermitEpoch, ReplicaId, Term};
+use crate::ids::{ConfigVersion, LogIndex, NodeId, Offset, PermitEpoch, RaftGroupId, ReplicaId, Term};
 use crate::internal as wire;
 use crate::time::{BootTime, LogTime};
 
 impl From<ReplicaReport> for wire::ReplicaReport {
     fn from(report: ReplicaReport) -> Self {
         Self {
-            group_id: report.group.get(),
+            raft_group_id: report.group.get(),
             replica: report.replica.get(),
             term: report.term.get(),
             role: match report.role {
@@ -67,7 +67,7 @@ impl TryFrom<wire::ReplicaReport> for ReplicaReport {
 
     fn try_from(raw: wire::ReplicaReport) -> Result<Self, ConvertError> {
         Ok(Self {
-            group: required(GroupId(raw.group_id).non_zero(), "ReplicaReport", "group_id")?,
+            group: required(RaftGroupId(raw.raft_group_id).non_zero(), "ReplicaReport", "raft_group_id")?,
             replica: required(ReplicaId(raw.replica).non_zero(), "ReplicaReport", "replica")?,
             term: Term(raw.term),
             role: match raw.role {
@@ -159,7 +159,7 @@ impl From<Heartbeat> for wire::Heartbeat {
             incoming_snapshots: heartbeat
                 .incoming_snapshots
                 .into_iter()
-                .map(|(group, bytes)| wire::IncomingSnapshot { group_id: group.get(), bytes })
+                .map(|(group, bytes)| wire::IncomingSnapshot { raft_group_id: group.get(), bytes })
                 .collect(),
         }
     }
@@ -189,7 +189,7 @@ impl TryFrom<wire::Heartbeat> for Heartbeat {
             incoming_snapshots: raw
                 .incoming_snapshots
                 .into_iter()
-                .map(|one| (GroupId(one.group_id), one.bytes))
+                .map(|one| (RaftGroupId(one.raft_group_id), one.bytes))
                 .collect(),
         })
     }
@@ -198,7 +198,7 @@ impl TryFrom<wire::Heartbeat> for Heartbeat {
 impl From<LeaseItem> for wire::LeaseItem {
     fn from(item: LeaseItem) -> Self {
         Self {
-            group_id: item.group.get(),
+            raft_group_id: item.group.get(),
             replica: item.replica.get(),
             term: item.term.get(),
             permit_epoch: item.permit_epoch.get(),
@@ -211,7 +211,7 @@ impl TryFrom<wire::LeaseItem> for LeaseItem {
 
     fn try_from(raw: wire::LeaseItem) -> Result<Self, ConvertError> {
         Ok(Self {
-            group: required(GroupId(raw.group_id).non_zero(), "LeaseItem", "group_id")?,
+            group: required(RaftGroupId(raw.raft_group_id).non_zero(), "LeaseItem", "raft_group_id")?,
             replica: required(ReplicaId(raw.replica).non_zero(), "LeaseItem", "replica")?,
             term: required(Term(raw.term).non_zero(), "LeaseItem", "term")?,
             permit_epoch: PermitEpoch(raw.permit_epoch),
@@ -239,8 +239,8 @@ impl TryFrom<wire::LeaseRequest> for LeaseRequest {
 
 impl From<LeaseResponse> for wire::LeaseResponse {
     fn from(answer: LeaseResponse) -> Self {
-        let result = |(group, term, verdict): (GroupId, Term, LeaseVerdict)| wire::LeaseResult {
-            group_id: group.get(),
+        let result = |(group, term, verdict): (RaftGroupId, Term, LeaseVerdict)| wire::LeaseResult {
+            raft_group_id: group.get(),
             term: term.get(),
             verdict: match verdict {
                 LeaseVerdict::Granted => 0,
@@ -264,7 +264,7 @@ impl TryFrom<wire::LeaseResponse> for LeaseResponse {
 
     fn try_from(raw: wire::LeaseResponse) -> Result<Self, ConvertError> {
         let result = |result: wire::LeaseResult| {
-            let group = required(GroupId(result.group_id).non_zero(), "LeaseResult", "group_id")?;
+            let group = required(RaftGroupId(result.raft_group_id).non_zero(), "LeaseResult", "raft_group_id")?;
             let verdict = match result.verdict {
                 0 => LeaseVerdict::Granted,
                 1 => LeaseVerdict::Superseded,

@@ -11,8 +11,8 @@ use crate::control::{
 };
 use crate::groups::BadName;
 use crate::ids::{
-    ClusterId, ConfigVersion, DirectoryVersion, DiskId, FeatureLevel, GroupId, Incarnation, NodeId, PartitionNo,
-    PermitEpoch, ReplicaId, Term, TopicId,
+    ClusterId, ConfigVersion, DirectoryVersion, DiskId, FeatureLevel, Incarnation, NodeId, PartitionNo, PermitEpoch,
+    RaftGroupId, ReplicaId, Term, TopicId,
 };
 use crate::internal as wire;
 use crate::time::{BootTime, LogTime};
@@ -78,7 +78,7 @@ impl TryFrom<wire::Hello> for Hello {
 impl From<FailoverTimings> for wire::FailoverTimings {
     fn from(timings: FailoverTimings) -> Self {
         Self {
-            group_id: timings.group.get(),
+            raft_group_id: timings.group.get(),
             term: timings.term.get(),
             permit_epoch: timings.permit_epoch.get(),
             elected_us: micros(timings.elected),
@@ -96,7 +96,7 @@ impl TryFrom<wire::FailoverTimings> for FailoverTimings {
 
     fn try_from(raw: wire::FailoverTimings) -> Result<Self, ConvertError> {
         Ok(Self {
-            group: required(GroupId(raw.group_id).non_zero(), "FailoverTimings", "group_id")?,
+            group: required(RaftGroupId(raw.raft_group_id).non_zero(), "FailoverTimings", "raft_group_id")?,
             term: Term(raw.term),
             permit_epoch: PermitEpoch(raw.permit_epoch),
             elected: Duration::from_micros(raw.elected_us),
@@ -116,14 +116,14 @@ impl From<SessionUp> for wire::SessionUp {
             SessionUp::Heartbeat(heartbeat) => Kind::Heartbeat(heartbeat.into()),
             SessionUp::Lease(request) => Kind::Lease(request.into()),
             SessionUp::Release { group, replica, term, for_fence, flush_stall } => Kind::Release(wire::ReleaseNotice {
-                group_id: group.get(),
+                raft_group_id: group.get(),
                 replica: replica.get(),
                 term: term.get(),
                 for_fence,
                 flush_stall_us: micros(flush_stall),
             }),
             SessionUp::RequestPermit { group, replica } => {
-                Kind::RequestPermit(wire::PermitRequest { group_id: group.get(), replica: replica.get() })
+                Kind::RequestPermit(wire::PermitRequest { raft_group_id: group.get(), replica: replica.get() })
             }
             SessionUp::FailoverTimings(timings) => Kind::FailoverTimings(timings.into()),
             SessionUp::Denial(record) => Kind::Denial(*record),
@@ -143,14 +143,14 @@ impl TryFrom<wire::SessionUp> for SessionUp {
             Kind::Heartbeat(heartbeat) => Self::Heartbeat(heartbeat.try_into()?),
             Kind::Lease(request) => Self::Lease(request.try_into()?),
             Kind::Release(notice) => Self::Release {
-                group: required(GroupId(notice.group_id).non_zero(), "ReleaseNotice", "group_id")?,
+                group: required(RaftGroupId(notice.raft_group_id).non_zero(), "ReleaseNotice", "raft_group_id")?,
                 replica: required(ReplicaId(notice.replica).non_zero(), "ReleaseNotice", "replica")?,
                 term: Term(notice.term),
                 for_fence: notice.for_fence,
                 flush_stall: Duration::from_micros(notice.flush_stall_us),
             },
             Kind::RequestPermit(ask) => Self::RequestPermit {
-                group: required(GroupId(ask.group_id).non_zero(), "PermitRequest", "group_id")?,
+                group: required(RaftGroupId(ask.raft_group_id).non_zero(), "PermitRequest", "raft_group_id")?,
                 replica: required(ReplicaId(ask.replica).non_zero(), "PermitRequest", "replica")?,
             },
             Kind::Denial(record) => Self::Denial(Box::new(record)),
@@ -171,7 +171,7 @@ impl From<Assignments> for wire::Assignments {
         };
         let member = |(replica, node): (ReplicaId, NodeId)| wire::Member { replica: replica.get(), node: node.get() };
         let assignment = |one: Assignment| wire::Assignment {
-            group_id: one.group.get(),
+            raft_group_id: one.group.get(),
             replica: one.replica.get(),
             topic: one.topic,
             topic_id: Bytes::copy_from_slice(&one.topic_id.to_bytes()),
@@ -186,8 +186,10 @@ impl From<Assignments> for wire::Assignments {
             deleted: one.deleted,
             consumer_groups: one.consumer_groups.iter().map(Into::into).collect(),
         };
-        let retired =
-            |(group, replica): (GroupId, ReplicaId)| wire::Retired { group_id: group.get(), replica: replica.get() };
+        let retired = |(group, replica): (RaftGroupId, ReplicaId)| wire::Retired {
+            raft_group_id: group.get(),
+            replica: replica.get(),
+        };
         Self {
             version: all.version.get(),
             peers: all.peers.into_iter().map(peer).collect(),
@@ -225,7 +227,7 @@ impl TryFrom<wire::Assignment> for Assignment {
         Ok(Self {
             partitioner: raw.partitioner(),
             recovered: raw.recovered,
-            group: required(GroupId(raw.group_id).non_zero(), "Assignment", "group_id")?,
+            group: required(RaftGroupId(raw.raft_group_id).non_zero(), "Assignment", "raft_group_id")?,
             replica: required(ReplicaId(raw.replica).non_zero(), "Assignment", "replica")?,
             topic: raw.topic,
             topic_id: required(TopicId::from_slice(&raw.topic_id), "Assignment", "topic_id")?,
@@ -248,7 +250,7 @@ impl TryFrom<wire::Assignments> for Assignments {
     fn try_from(raw: wire::Assignments) -> Result<Self, ConvertError> {
         let retired = |one: wire::Retired| {
             Ok((
-                required(GroupId(one.group_id).non_zero(), "Retired", "group_id")?,
+                required(RaftGroupId(one.raft_group_id).non_zero(), "Retired", "raft_group_id")?,
                 required(ReplicaId(one.replica).non_zero(), "Retired", "replica")?,
             ))
         };

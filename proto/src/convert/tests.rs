@@ -34,7 +34,7 @@ fn permit() -> impl Strategy<Value = Permit> {
     let open = prop::collection::vec((1u64.., any::<u64>()), 0..3);
     let parts = (ids, prop::collection::vec(ended(), 0..4), any::<bool>(), open, kind, planned);
     parts.prop_map(|(ids, basis, clear, open, kind, planned)| Permit {
-        group: GroupId(ids.0),
+        group: RaftGroupId(ids.0),
         epoch: PermitEpoch(ids.1),
         candidate: ReplicaId(ids.2),
         candidate_incarnation: Incarnation(ids.3),
@@ -58,7 +58,7 @@ fn report() -> impl Strategy<Value = ReplicaReport> {
     let matched = prop::collection::vec((1u64.., any::<u64>()), 0..3);
     (ids, role, flags, any_duration(), any::<[u8; 4]>(), matched).prop_map(
         |(ids, role, flags, duration, digest, matched)| ReplicaReport {
-            group: GroupId(ids.0),
+            group: RaftGroupId(ids.0),
             replica: ReplicaId(ids.1),
             term: Term(ids.2),
             role,
@@ -135,7 +135,7 @@ fn hello() -> impl Strategy<Value = Hello> {
 
 fn lease_request() -> impl Strategy<Value = LeaseRequest> {
     let item = (1u64.., 1u64.., 1u64.., any::<u64>()).prop_map(|(g, r, t, e)| LeaseItem {
-        group: GroupId(g),
+        group: RaftGroupId(g),
         replica: ReplicaId(r),
         term: Term(t),
         permit_epoch: PermitEpoch(e),
@@ -160,13 +160,13 @@ fn up() -> impl Strategy<Value = SessionUp> {
             key_capacity: n.0 / 2,
             degraded_peers: vec![NodeId(n.1)],
             connection_limit_reached: n.2.then_some(n.0),
-            shard: crate::control::Shard::of(GroupId(n.0), 5),
+            shard: crate::control::Shard::of(RaftGroupId(n.0), 5),
             guaranteed_keys_stored: n.0 / 3,
-            incoming_snapshots: vec![(GroupId(n.1), n.0)],
+            incoming_snapshots: vec![(RaftGroupId(n.1), n.0)],
         });
     let timings =
         (1u64.., any::<(u64, u64)>(), any_duration(), any_duration()).prop_map(|(g, n, a, b)| FailoverTimings {
-            group: GroupId(g),
+            group: RaftGroupId(g),
             term: Term(n.0),
             permit_epoch: PermitEpoch(n.1),
             elected: a,
@@ -182,14 +182,14 @@ fn up() -> impl Strategy<Value = SessionUp> {
         lease_request().prop_map(SessionUp::Lease),
         (1u64.., 1u64.., any::<u64>(), any::<bool>(), any::<u32>()).prop_map(|(g, r, t, for_fence, us)| {
             SessionUp::Release {
-                group: GroupId(g),
+                group: RaftGroupId(g),
                 replica: ReplicaId(r),
                 term: Term(t),
                 for_fence,
                 flush_stall: Duration::from_micros(us.into()),
             }
         }),
-        (1u64.., 1u64..).prop_map(|(g, r)| SessionUp::RequestPermit { group: GroupId(g), replica: ReplicaId(r) }),
+        (1u64.., 1u64..).prop_map(|(g, r)| SessionUp::RequestPermit { group: RaftGroupId(g), replica: ReplicaId(r) }),
         timings.prop_map(SessionUp::FailoverTimings),
     ]
 }
@@ -204,7 +204,7 @@ fn down() -> impl Strategy<Value = SessionDown> {
                 cluster_time: LogTime(n.1),
                 steady_time: LogTime(n.1 / 2),
                 forward_jump_accepted: LogTime(n.1 / 3),
-                results: results.into_iter().map(|(g, t, v)| (GroupId(g), Term(t), v)).collect(),
+                results: results.into_iter().map(|(g, t, v)| (RaftGroupId(g), Term(t), v)).collect(),
             }
         });
     let assignments = (any::<(u64, u128, u32)>(), 1u64.., 1u64.., "[a-z/]{1,9}").prop_map(|(n, g, r, text)| {
@@ -219,7 +219,7 @@ fn down() -> impl Strategy<Value = SessionDown> {
             partition_count: 3,
             partitioner: crate::slot::Partitioner::Murmur2,
             recovered: true,
-            group: GroupId(g),
+            group: RaftGroupId(g),
             replica: ReplicaId(r),
             topic: text,
             topic_id: TopicId(n.1),
@@ -246,7 +246,7 @@ fn down() -> impl Strategy<Value = SessionDown> {
             deleted: n.2 % 3 == 0,
             consumer_groups: vec![crate::groups::GroupDirective::new("settlement".parse().unwrap())],
         };
-        let retired = vec![(GroupId(g), ReplicaId(r))];
+        let retired = vec![(RaftGroupId(g), ReplicaId(r))];
         let level = FeatureLevel(7);
         Assignments {
             version: DirectoryVersion(n.0),
@@ -322,10 +322,10 @@ proptest! {
 #[test]
 fn errors_name_the_invalid_field() {
     let empty = Permit::try_from(wire::Permit::default()).expect_err("no ids");
-    assert_eq!((empty.message, empty.field), ("Permit", "group_id"));
+    assert_eq!((empty.message, empty.field), ("Permit", "raft_group_id"));
     assert!(SessionUp::try_from(wire::SessionUp::default()).is_err());
     assert!(LeadershipEnd::try_from(wire::LeadershipEnd::default()).is_err());
-    let report = wire::ReplicaReport { group_id: 1, replica: 1, role: 9, ..Default::default() };
+    let report = wire::ReplicaReport { raft_group_id: 1, replica: 1, role: 9, ..Default::default() };
     assert_eq!(ReplicaReport::try_from(report).expect_err("role").field, "role");
     let hello = wire::Hello { protocol_version: PROTOCOL_VERSION + 1, ..Default::default() };
     assert_eq!(Hello::try_from(hello).expect_err("newer").field, "protocol_version");

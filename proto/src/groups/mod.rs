@@ -1,6 +1,6 @@
 //! Types and limits of consumer groups that the observers, the data nodes and the clients share.
 //!
-//! In this crate and elsewhere, a [`GroupId`](crate::ids::GroupId) identifies a *Raft* group, and a [`GroupName`] a
+//! In this crate and elsewhere, a [`RaftGroupId`](crate::ids::RaftGroupId) identifies a *Raft* group, and a [`GroupName`] a
 //! *consumer* group.
 
 mod directive;

@@ -5,7 +5,7 @@ use quorate_consensus::node::event::{Publish, Resolve};
 use quorate_consensus::node::{OffsetsReport, OffsetsRequest};
 use quorate_host::event_loop::MailboxSender;
 use quorate_proto::entry::KeyToResolve;
-use quorate_proto::ids::{GroupId, Offset, ProducerId, Term};
+use quorate_proto::ids::{Offset, ProducerId, RaftGroupId, Term};
 use quorate_proto::refusal::Refusal;
 /// The result of a committed publish. The core creates it, and the wire contract shares its definition.
 pub use quorate_proto::v1::Receipt;
@@ -30,14 +30,14 @@ pub enum CoreRequest {
     /// Read the end offset linearizably.
     ReadLatest {
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// Receives the offset, and the term in which it was read.
         reply: Reply<(Offset, Term)>,
     },
     /// Look up an idempotency key.
     Outcome {
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// The key.
         key: KeyToResolve,
         /// Receives the key's outcome.
@@ -46,7 +46,7 @@ pub enum CoreRequest {
     /// Look up a producer.
     DescribeProducer {
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// The producer.
         producer: ProducerId,
         /// The caller, which must be the producer's owner if it has one.
@@ -73,7 +73,7 @@ pub enum CoreRequest {
 impl CoreRequest {
     /// The partition that it concerns.
     #[must_use]
-    pub fn group(&self) -> GroupId {
+    pub fn group(&self) -> RaftGroupId {
         match self {
             Self::Publish { publish, .. } => publish.group,
             Self::Offsets { request, .. } => request.group,

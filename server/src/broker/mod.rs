@@ -50,7 +50,7 @@ use std::time::Duration;
 use quorate_host::clock::Clock;
 use quorate_host::security::Security;
 use quorate_proto::access::{Resource, Right};
-use quorate_proto::ids::{ClusterId, GroupId, NodeId, Term};
+use quorate_proto::ids::{ClusterId, NodeId, RaftGroupId, Term};
 use quorate_proto::names::{BadTopicName, TopicName};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
@@ -183,7 +183,7 @@ impl Broker {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, `FORBIDDEN`, `UNKNOWN_TOPIC` or `STALE_INCARNATION`.
-    pub fn group_of(&self, caller: &Caller, partition: &PartitionRef) -> Result<GroupId, Refusal> {
+    pub fn group_of(&self, caller: &Caller, partition: &PartitionRef) -> Result<RaftGroupId, Refusal> {
         Ok(self.partition(caller, Right::Describe, partition)?.assignment.group)
     }
 

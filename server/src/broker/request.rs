@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_host::security::Access;
-use quorate_proto::ids::{GroupId, PartitionNo};
+use quorate_proto::ids::{PartitionNo, RaftGroupId};
 use quorate_proto::limits::NAME_MAX;
 
 use crate::limits::Connection;
@@ -30,7 +30,7 @@ pub struct PartitionRef {
     /// The partition's number within the topic.
     pub partition: PartitionNo,
     /// If set, the request is refused unless the partition still has this Raft group. A re-created topic has new ones.
-    pub group: Option<GroupId>,
+    pub group: Option<RaftGroupId>,
 }
 
 /// Truncates a name at a character boundary, to the length that a log entry can hold.

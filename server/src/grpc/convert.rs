@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_consensus::partition::KeyStatus;
 use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, ClientTime, Priority, Record};
-use quorate_proto::ids::{GroupId, Offset, PartitionNo, ProducerEpoch, ProducerId, Sequence};
+use quorate_proto::ids::{Offset, PartitionNo, ProducerEpoch, ProducerId, RaftGroupId, Sequence};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{self, list_offsets_request::At, publish_request::Payload, publish_response};
@@ -32,11 +32,15 @@ pub(super) fn partition(
     partition: Option<v1::Partition>,
 ) -> Result<PartitionRef, Refusal> {
     broker.check_cluster(cluster_id)?;
-    let v1::Partition { topic, partition, group_id } = partition.ok_or_else(|| {
+    let v1::Partition { topic, partition, raft_group_id } = partition.ok_or_else(|| {
         let what = "the request has no partition";
         Refusal::new(Reason::InvalidArgument, what, broker.node().to_string(), "set the field `partition`")
     })?;
-    Ok(PartitionRef { topic, partition: PartitionNo(partition), group: (group_id != 0).then_some(GroupId(group_id)) })
+    Ok(PartitionRef {
+        topic,
+        partition: PartitionNo(partition),
+        group: (raft_group_id != 0).then_some(RaftGroupId(raft_group_id)),
+    })
 }
 
 /// On the wire, zero selects the default.

@@ -96,7 +96,7 @@ impl ReplicaService {
         let identity = v1::ReplicaIdentity {
             node: self.broker.node().get(),
             replica: view.assignment.replica.get(),
-            group_id: view.assignment.group.get(),
+            raft_group_id: view.assignment.group.get(),
             disk_id: self.disk.to_string(),
             end_offset: stored.as_ref().map_or(0, |stored| stored.next.get()),
         };

@@ -20,7 +20,7 @@ async fn connect(node: &Node) -> LogClient<Channel> {
 }
 
 fn partition() -> Option<v1::Partition> {
-    Some(v1::Partition { topic: "orders".into(), partition: 0, group_id: 0 })
+    Some(v1::Partition { topic: "orders".into(), partition: 0, raft_group_id: 0 })
 }
 
 fn fetch_from(offset: u64) -> v1::FetchRequest {

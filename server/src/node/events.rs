@@ -8,7 +8,7 @@ use quorate_consensus::node::{NodeEffect, NodeEvent};
 use quorate_host::transport::{Envelopes, PeerSink};
 use quorate_host::wal::{exit_on_hang, exit_on_poison, Wal, WalListener, WalNotice};
 use quorate_proto::control::Shard;
-use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
+use quorate_proto::ids::{NodeId, RaftGroupId, ReplicaId};
 
 use super::mailboxes::Mailboxes;
 use super::recovery::SUSPECT_FILE;
@@ -155,11 +155,11 @@ impl PeerSink for PeerEvents {
         self.post.of(self.shard).push(ShellEvent::Core(NodeEvent::PeerLost(peer)));
     }
 
-    fn snapshot_sent(&self, _peer: NodeId, group: GroupId, to: ReplicaId, ok: bool) {
+    fn snapshot_sent(&self, _peer: NodeId, group: RaftGroupId, to: ReplicaId, ok: bool) {
         self.post.push(ShellEvent::Core(NodeEvent::SnapshotSent { group, to, ok }));
     }
 
-    fn snapshot_refused(&self, _peer: NodeId, group: GroupId) {
+    fn snapshot_refused(&self, _peer: NodeId, group: RaftGroupId) {
         // The receiver verifies every file, so a refusal hints at local damage. Scrub now, not in the next daily pass.
         self.scrubber.request(self.storage_ids.current(group));
     }

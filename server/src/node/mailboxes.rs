@@ -6,7 +6,7 @@ use quorate_consensus::node::{shards, NodeEvent};
 use quorate_host::event_loop::{mailbox, Mailbox, MailboxSender};
 use quorate_host::wal::WalNotice;
 use quorate_proto::control::Shard;
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 
 use super::events::ShellEvent;
 use crate::broker::{CoreMailbox, CoreRequest};
@@ -66,7 +66,7 @@ impl Mailboxes {
 
     fn receiver_of(&self, event: &ShellEvent) -> usize {
         let count = self.count();
-        let of_storage = |storage_id: GroupId| Some(Shard::of(self.storage_ids.owner(storage_id)?, count));
+        let of_storage = |storage_id: RaftGroupId| Some(Shard::of(self.storage_ids.owner(storage_id)?, count));
         let shard = match event {
             ShellEvent::Core(event) => shards::owner(event, count),
             ShellEvent::Request(request) => Some(Shard::of(request.group(), count)),

@@ -16,7 +16,7 @@ use quorate_host::data_dir::{Identity, NodeKind, OfflineDataDir};
 use quorate_host::wal::{inspect, log_files, verify_file, RecoveredGroup};
 use quorate_proto::batch::BatchView;
 use quorate_proto::entry::EntryView;
-use quorate_proto::ids::{GroupId, Offset, ReplicaId};
+use quorate_proto::ids::{Offset, RaftGroupId, ReplicaId};
 use raft::eraftpb::EntryType;
 
 use super::recovery::{files_ahead_of_wal, orphaned_files, FLUSH_COUNT_FILE, PARTITIONS_DIR, SUSPECT_FILE};
@@ -35,7 +35,7 @@ pub struct CheckedDir {
     /// Each replica that has a log here.
     pub partitions: Vec<CheckedPartition>,
     /// Folders of replicas whose files could not be checked.
-    pub unchecked: Vec<GroupId>,
+    pub unchecked: Vec<RaftGroupId>,
 }
 
 /// The result of checking one replica.
@@ -46,7 +46,7 @@ pub struct CheckedPartition {
     /// Number of the partition.
     pub partition: u32,
     /// The partition's Raft group.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The replica.
     pub replica: ReplicaId,
     /// The first offset that is kept locally.
@@ -166,7 +166,7 @@ struct Replica {
 
 impl Replica {
     /// Returns `None`, and reports why in `found`, if the log belongs to no replica.
-    fn from_wal(partitions: &Path, key: GroupId, mut log: RecoveredGroup, found: &mut CheckedDir) -> Option<Self> {
+    fn from_wal(partitions: &Path, key: RaftGroupId, mut log: RecoveredGroup, found: &mut CheckedDir) -> Option<Self> {
         let assignment = log.kv.remove(ASSIGNMENT).map(decode_assignment);
         let assignment = match assignment {
             Some(Ok(assignment)) => assignment,

@@ -12,7 +12,7 @@ use quorate_host::clock::Clock;
 use quorate_host::data_dir::{DataDir, SinceLogCheck, LOG_CHECK_INTERRUPTED};
 use quorate_host::wal::{self, NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalListener, WalProfile};
 use quorate_proto::control::{Assignment, Shard};
-use quorate_proto::ids::{GroupId, Incarnation, LogIndex};
+use quorate_proto::ids::{Incarnation, LogIndex, RaftGroupId};
 
 use crate::config::{ServerConfig, WalSize};
 use crate::error::{ServerError, EXIT_DISK};
@@ -35,7 +35,7 @@ pub struct WalVerdict {
     /// Flushes are certainly missing, or the whole WAL was replaced.
     pub log_lost: bool,
     /// Storage IDs of files that the WAL knows nothing about.
-    pub orphaned_files: BTreeSet<GroupId>,
+    pub orphaned_files: BTreeSet<RaftGroupId>,
 }
 
 /// Opens the WAL and compares it with the other evidence in the data directory.
@@ -130,7 +130,7 @@ fn mark_if_suspect(
 }
 
 /// Storage IDs whose files hold entries although the WAL knows nothing about them.
-pub(super) fn orphaned_files(partitions: &Path, recovered: &Recovered) -> Result<BTreeSet<GroupId>, StorageError> {
+pub(super) fn orphaned_files(partitions: &Path, recovered: &Recovered) -> Result<BTreeSet<RaftGroupId>, StorageError> {
     let mut orphaned = BTreeSet::new();
     for group in storage::groups(partitions)? {
         if !recovered.groups.contains_key(&group) && storage::holds_entries(partitions, group)? {
@@ -144,7 +144,7 @@ pub(super) fn orphaned_files(partitions: &Path, recovered: &Recovered) -> Result
 pub(super) fn files_ahead_of_wal(
     partitions: &Path,
     recovered: &Recovered,
-    orphaned: &BTreeSet<GroupId>,
+    orphaned: &BTreeSet<RaftGroupId>,
 ) -> Result<Option<String>, StorageError> {
     if let Some(group) = orphaned.first() {
         return Ok(Some(format!("the files of {group} exist, but its log is missing")));
@@ -170,7 +170,7 @@ pub(super) fn files_ahead_of_wal(
 
 /// A replica that the WAL knows.
 struct StoredReplica {
-    storage_id: GroupId,
+    storage_id: RaftGroupId,
     assignment: Assignment,
     log: RecoveredGroup,
 }
@@ -186,7 +186,7 @@ pub(super) fn open_replicas(
 ) -> Result<Vec<Vec<NodeEffect>>, ServerError> {
     let count = cores.len() as u32;
     let shard_of = |group| Shard::of(group, count).index();
-    let mut newest: BTreeMap<GroupId, StoredReplica> = BTreeMap::new();
+    let mut newest: BTreeMap<RaftGroupId, StoredReplica> = BTreeMap::new();
     for (storage_id, mut log) in recovered.groups {
         let Some(assignment) = log.kv.remove(ASSIGNMENT) else {
             tracing::warn!(group = %storage_id, "ignoring a group that has a log but no assignment");

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use quorate_consensus::node::effect::{AppliedEntry, StoredBatch, View};
 use quorate_consensus::partition::RemoteLog;
 use quorate_proto::control::{Assignment, Role};
-use quorate_proto::ids::{GroupId, Offset, Term};
+use quorate_proto::ids::{Offset, RaftGroupId, Term};
 use quorate_proto::time::BootTime;
 use tokio::sync::Notify;
 
@@ -23,7 +23,7 @@ pub struct PartitionView {
     /// The replica's assignment, which names its topic, partition and group.
     pub assignment: Assignment,
     /// The storage ID of its files.
-    pub storage_id: GroupId,
+    pub storage_id: RaftGroupId,
     /// Notified on new records, a role change, or the end of serving. Long polls wait here.
     pub changed: Notify,
     /// Bytes of this partition that wait for the storage thread.
@@ -123,7 +123,7 @@ pub enum TailRead {
 impl PartitionView {
     /// Creates the view of a partition that is not serving yet. `key` is its storage ID.
     #[must_use]
-    pub fn new(assignment: Assignment, key: GroupId, budget: Arc<TailCacheBudget>) -> Self {
+    pub fn new(assignment: Assignment, key: RaftGroupId, budget: Arc<TailCacheBudget>) -> Self {
         let state = Arc::default();
         budget.tails().push(Arc::downgrade(&state));
         Self {
@@ -288,7 +288,7 @@ pub struct PartitionViews {
 
 /// The partitions with one topic name and number. A deleted topic and its successor may both be here for a while,
 /// because their shards learn of the change at different times. The newer one has the higher group ID.
-type ViewsByGroup = BTreeMap<GroupId, Arc<PartitionView>>;
+type ViewsByGroup = BTreeMap<RaftGroupId, Arc<PartitionView>>;
 
 impl PartitionViews {
     /// Adds a partition, in place of any other replica of its group.
@@ -337,7 +337,7 @@ mod tests {
             partition_count: 1,
             partitioner: quorate_proto::slot::Partitioner::Xxh3,
             recovered: false,
-            group: GroupId(7),
+            group: RaftGroupId(7),
             replica: ReplicaId(1),
             topic: "default/t".into(),
             topic_id: TopicId(1),
@@ -349,14 +349,14 @@ mod tests {
             deleted: false,
             consumer_groups: Vec::new(),
         };
-        PartitionView::new(assignment, GroupId(7), Arc::clone(budget))
+        PartitionView::new(assignment, RaftGroupId(7), Arc::clone(budget))
     }
 
     #[test]
     fn a_deleted_topic_that_is_opened_late_does_not_hide_its_successor() {
         let (views, budget, old) = (PartitionViews::default(), TailCacheBudget::new(0), Arc::new(view_of(0)));
-        let assignment = Assignment { group: GroupId(8), ..old.assignment.clone() };
-        let new = Arc::new(PartitionView::new(assignment, GroupId(8), budget));
+        let assignment = Assignment { group: RaftGroupId(8), ..old.assignment.clone() };
+        let new = Arc::new(PartitionView::new(assignment, RaftGroupId(8), budget));
         let found = || views.find("default/t", 0).ok().map(|view| view.assignment.group.get());
         views.insert(&new);
         views.insert(&old);

@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_consensus::node::effect::AppliedEntry;
 use quorate_consensus::partition::Digest;
 use quorate_proto::control::Shard;
-use quorate_proto::ids::{GroupId, LogIndex, Offset, ReplicaId, Term};
+use quorate_proto::ids::{LogIndex, Offset, RaftGroupId, ReplicaId, Term};
 use quorate_proto::key_run::KeyRun;
 use quorate_proto::time::LogTime;
 use tokio::sync::oneshot;
@@ -34,7 +34,7 @@ const MAX_BUFFERED_BYTES: u64 = 128 * 1024;
 /// Appends that have not been sent to the storage thread yet. Those of one group are merged, and written at once.
 #[derive(Default)]
 struct BufferedAppends {
-    groups: BTreeMap<GroupId, Append>,
+    groups: BTreeMap<RaftGroupId, Append>,
     bytes: u64,
 }
 
@@ -47,25 +47,25 @@ pub(super) struct Append {
 }
 
 pub(super) enum Command {
-    Open { group: GroupId },
-    CommitSnapshot { group: GroupId, snapshot: CompleteSnapshot, reply: Sender<Result<Checkpoint, StorageError>> },
-    Append(GroupId, Append),
-    Checkpoint { group: GroupId, index: LogIndex, term: Term, state: Bytes },
-    BuildSnapshot { group: GroupId, to: ReplicaId },
-    Staged { group: GroupId, checkpoint: Checkpoint },
-    Install { group: GroupId, index: LogIndex, state: Bytes },
-    Discard { group: GroupId, index: LogIndex },
-    PurgeAbandoned { group: GroupId },
-    DeleteOldGenerations { group: GroupId },
-    CheckpointDurable { group: GroupId, index: LogIndex },
-    Survey { group: GroupId, low: Offset, upload_start: Offset },
-    StartAt { group: GroupId, offset: Offset, digest: Digest },
-    Roll { group: GroupId },
-    Remove { group: GroupId },
-    DurableFiles { reply: Sender<Vec<(GroupId, Vec<SnapshotFile>)>> },
-    Flush { group: GroupId, reply: oneshot::Sender<Result<FlushedFiles, StorageError>> },
-    Damaged { group: GroupId, reason: String },
-    Read { group: GroupId, read: Read },
+    Open { group: RaftGroupId },
+    CommitSnapshot { group: RaftGroupId, snapshot: CompleteSnapshot, reply: Sender<Result<Checkpoint, StorageError>> },
+    Append(RaftGroupId, Append),
+    Checkpoint { group: RaftGroupId, index: LogIndex, term: Term, state: Bytes },
+    BuildSnapshot { group: RaftGroupId, to: ReplicaId },
+    Staged { group: RaftGroupId, checkpoint: Checkpoint },
+    Install { group: RaftGroupId, index: LogIndex, state: Bytes },
+    Discard { group: RaftGroupId, index: LogIndex },
+    PurgeAbandoned { group: RaftGroupId },
+    DeleteOldGenerations { group: RaftGroupId },
+    CheckpointDurable { group: RaftGroupId, index: LogIndex },
+    Survey { group: RaftGroupId, low: Offset, upload_start: Offset },
+    StartAt { group: RaftGroupId, offset: Offset, digest: Digest },
+    Roll { group: RaftGroupId },
+    Remove { group: RaftGroupId },
+    DurableFiles { reply: Sender<Vec<(RaftGroupId, Vec<SnapshotFile>)>> },
+    Flush { group: RaftGroupId, reply: oneshot::Sender<Result<FlushedFiles, StorageError>> },
+    Damaged { group: RaftGroupId, reason: String },
+    Read { group: RaftGroupId, read: Read },
     Stop,
 }
 
@@ -128,21 +128,21 @@ impl StorageHandle {
         self.queues.iter().map(|queue| queue.hang_detector.hung_for()).max().unwrap_or_default()
     }
 
-    fn queue(&self, group: GroupId) -> &Queue {
+    fn queue(&self, group: RaftGroupId) -> &Queue {
         &self.queues[Shard::of(group, self.queues.len() as u32).index()]
     }
 
-    fn send(&self, group: GroupId, command: Command) {
+    fn send(&self, group: RaftGroupId, command: Command) {
         self.queue(group).send(Some(command));
     }
 
     /// Creates the group's files, unless it has some already.
-    pub fn open(&self, group: GroupId) {
+    pub fn open(&self, group: RaftGroupId) {
         self.send(group, Command::Open { group });
     }
 
     /// Appends applied entries, in order. `queued_bytes` counts the group's bytes in the queue.
-    pub fn append(&self, group: GroupId, entries: Vec<AppliedEntry>, queued_bytes: &Arc<AtomicU64>) {
+    pub fn append(&self, group: RaftGroupId, entries: Vec<AppliedEntry>, queued_bytes: &Arc<AtomicU64>) {
         let bytes = entries
             .iter()
             .map(|e| 64 + e.keys.len() + e.batches.iter().map(|b| b.prefix.len() + b.body.len()).sum::<usize>())
@@ -180,62 +180,62 @@ impl StorageHandle {
     }
 
     /// Flushes the group's files. The thread answers with `Checkpointed`.
-    pub fn checkpoint(&self, group: GroupId, index: LogIndex, term: Term, state: Bytes) {
+    pub fn checkpoint(&self, group: RaftGroupId, index: LogIndex, term: Term, state: Bytes) {
         self.send(group, Command::Checkpoint { group, index, term, state });
     }
 
     /// Lists the files of the newest checkpoint, if there is one. The thread answers with `SnapshotReady`.
-    pub fn build_snapshot(&self, group: GroupId, to: ReplicaId) {
+    pub fn build_snapshot(&self, group: RaftGroupId, to: ReplicaId) {
         self.send(group, Command::BuildSnapshot { group, to });
     }
 
     /// Installs the staged snapshot at `index`, with `state` as its state machine. The thread answers with `Installed`.
-    pub fn install(&self, group: GroupId, index: LogIndex, state: Bytes) {
+    pub fn install(&self, group: RaftGroupId, index: LogIndex, state: Bytes) {
         self.send(group, Command::Install { group, index, state });
     }
 
     /// Deletes the staged snapshot at `index`, which the core has refused.
-    pub fn discard(&self, group: GroupId, index: LogIndex) {
+    pub fn discard(&self, group: RaftGroupId, index: LogIndex) {
         self.send(group, Command::Discard { group, index });
     }
 
     /// Deletes the group's abandoned snapshot transfers.
-    pub(super) fn purge_abandoned(&self, group: GroupId) {
+    pub(super) fn purge_abandoned(&self, group: RaftGroupId) {
         self.send(group, Command::PurgeAbandoned { group });
     }
 
     /// Deletes older generations. Call it once the installed snapshot is durable in the WAL.
-    pub fn delete_old_generations(&self, group: GroupId) {
+    pub fn delete_old_generations(&self, group: RaftGroupId) {
         self.send(group, Command::DeleteOldGenerations { group });
     }
 
     /// Deletes the files that the checkpoint at `index` omits. Call it once that checkpoint is durable in the WAL.
-    pub fn checkpoint_durable(&self, group: GroupId, index: LogIndex) {
+    pub fn checkpoint_durable(&self, group: RaftGroupId, index: LogIndex) {
         self.send(group, Command::CheckpointDurable { group, index });
     }
 
     /// Measures the segments for retention, given the low watermark `low`. The thread answers with `Surveyed`.
-    pub fn survey(&self, group: GroupId, low: Offset, upload_start: Offset) {
+    pub fn survey(&self, group: RaftGroupId, low: Offset, upload_start: Offset) {
         self.send(group, Command::Survey { group, low, upload_start });
     }
 
     /// Makes the first segment of an empty group start at `offset`, with this digest (protocol T5).
-    pub fn start_at(&self, group: GroupId, offset: Offset, digest: Digest) {
+    pub fn start_at(&self, group: RaftGroupId, offset: Offset, digest: Digest) {
         self.send(group, Command::StartAt { group, offset, digest });
     }
 
     /// Starts a new segment for later appends.
-    pub fn roll(&self, group: GroupId) {
+    pub fn roll(&self, group: RaftGroupId) {
         self.send(group, Command::Roll { group });
     }
 
     /// Deletes all files of the group. The thread answers with `Removed`.
-    pub fn remove(&self, group: GroupId) {
+    pub fn remove(&self, group: RaftGroupId) {
         self.send(group, Command::Remove { group });
     }
 
     /// The checkpointed files of all undamaged groups, with their flushed lengths. `None` if the storage has stopped.
-    pub(super) fn durable_files(&self) -> Option<Vec<(GroupId, Vec<SnapshotFile>)>> {
+    pub(super) fn durable_files(&self) -> Option<Vec<(RaftGroupId, Vec<SnapshotFile>)>> {
         let mut all = Vec::new();
         for queue in self.queues.iter() {
             let (reply, response) = std::sync::mpsc::channel();
@@ -249,14 +249,14 @@ impl StorageHandle {
     ///
     /// # Errors
     /// `Corrupt` if its files are known to be damaged, `UnknownGroup`, or `Stopped`.
-    pub async fn flush(&self, group: GroupId) -> Result<FlushedFiles, StorageError> {
+    pub async fn flush(&self, group: RaftGroupId) -> Result<FlushedFiles, StorageError> {
         let (reply, response) = oneshot::channel();
         self.send(group, Command::Flush { group, reply });
         response.await.unwrap_or(Err(StorageError::Stopped))
     }
 
     /// Marks the group's files as damaged, so that they are no longer served (protocol B6).
-    pub fn report_damage(&self, group: GroupId, reason: String) {
+    pub fn report_damage(&self, group: RaftGroupId, reason: String) {
         self.send(group, Command::Damaged { group, reason });
     }
 
@@ -266,7 +266,7 @@ impl StorageHandle {
     /// `UnknownGroup` if the replica is gone, `Stopped`, or an I/O error.
     pub(super) fn commit_snapshot(
         &self,
-        group: GroupId,
+        group: RaftGroupId,
         snapshot: CompleteSnapshot,
     ) -> Result<Checkpoint, StorageError> {
         let (reply, response) = std::sync::mpsc::channel();
@@ -275,7 +275,7 @@ impl StorageHandle {
     }
 
     /// Registers a snapshot whose files and key index blocks are ready for installation.
-    pub(super) fn staged(&self, group: GroupId, checkpoint: Checkpoint) {
+    pub(super) fn staged(&self, group: RaftGroupId, checkpoint: Checkpoint) {
         self.send(group, Command::Staged { group, checkpoint });
     }
 
@@ -284,7 +284,7 @@ impl StorageHandle {
     ///
     /// # Errors
     /// `Corrupt`, `BelowFirst`, `UnknownGroup`, or an I/O error.
-    pub fn segment(&self, group: GroupId, offset: Offset) -> Result<Option<SegmentView>, StorageError> {
+    pub fn segment(&self, group: RaftGroupId, offset: Offset) -> Result<Option<SegmentView>, StorageError> {
         let (reply, response) = std::sync::mpsc::channel();
         self.send(group, Command::Read { group, read: Read::Segment { offset, reply } });
         response.recv().unwrap_or(Err(StorageError::Stopped))
@@ -294,7 +294,7 @@ impl StorageHandle {
     ///
     /// # Errors
     /// As [`Self::segment`].
-    pub(super) fn reusable_segments(&self, group: GroupId) -> Result<ReusableSegments, StorageError> {
+    pub(super) fn reusable_segments(&self, group: RaftGroupId) -> Result<ReusableSegments, StorageError> {
         let (reply, response) = std::sync::mpsc::channel();
         self.send(group, Command::Read { group, read: Read::ReusableSegments { reply } });
         response.recv().unwrap_or(Err(StorageError::Stopped))
@@ -304,7 +304,7 @@ impl StorageHandle {
     ///
     /// # Errors
     /// As [`Self::segment`].
-    pub fn key_runs(&self, group: GroupId, range: (LogIndex, LogIndex)) -> Result<Vec<KeyRun>, StorageError> {
+    pub fn key_runs(&self, group: RaftGroupId, range: (LogIndex, LogIndex)) -> Result<Vec<KeyRun>, StorageError> {
         let (reply, response) = std::sync::mpsc::channel();
         self.send(group, Command::Read { group, read: Read::KeyRuns { reply } });
         let (dir, files) = response.recv().unwrap_or(Err(StorageError::Stopped))?;
@@ -315,7 +315,7 @@ impl StorageHandle {
     ///
     /// # Errors
     /// As [`Self::segment`].
-    pub async fn offset_at(&self, group: GroupId, time: LogTime) -> Result<Offset, StorageError> {
+    pub async fn offset_at(&self, group: RaftGroupId, time: LogTime) -> Result<Offset, StorageError> {
         let (reply, response) = oneshot::channel();
         self.send(group, Command::Read { group, read: Read::OffsetAt { time, reply } });
         response.await.unwrap_or(Err(StorageError::Stopped))
@@ -326,7 +326,7 @@ impl StorageHandle {
     ///
     /// # Errors
     /// As [`Self::segment`].
-    pub async fn offset_of_last(&self, group: GroupId, bytes: u64) -> Result<(Offset, u64), StorageError> {
+    pub async fn offset_of_last(&self, group: RaftGroupId, bytes: u64) -> Result<(Offset, u64), StorageError> {
         let (reply, response) = oneshot::channel();
         self.send(group, Command::Read { group, read: Read::OffsetOfLast { bytes, reply } });
         response.await.unwrap_or(Err(StorageError::Stopped))

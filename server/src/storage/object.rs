@@ -13,7 +13,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_consensus::partition::Digest;
 use quorate_proto::file_header::FileKind;
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::internal::{Extent, IndexPoint, ObjectIndex};
 use quorate_proto::tiering::{JobId, ObjectName};
 use quorate_proto::time::LogTime;
@@ -269,7 +269,7 @@ impl ObjectRange {
 
     /// Its key in the block cache.
     #[must_use]
-    pub fn block_id(&self, group: GroupId) -> BlockId {
+    pub fn block_id(&self, group: RaftGroupId) -> BlockId {
         BlockId::remote(group, self.name.job(), self.positions())
     }
 

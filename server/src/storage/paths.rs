@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 
 /// The folder of a snapshot that is being received.
 pub(super) const INCOMING: &str = "incoming";
@@ -10,7 +10,7 @@ pub(super) const INCOMING: &str = "incoming";
 pub(super) const TRANSFER: &str = "TRANSFER";
 
 /// The folder of a group.
-pub(super) fn group_dir(partitions: &Path, group: GroupId) -> PathBuf {
+pub(super) fn group_dir(partitions: &Path, group: RaftGroupId) -> PathBuf {
     partitions.join(group.get().to_string())
 }
 

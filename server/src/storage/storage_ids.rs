@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use quorate_proto::control::Assignment;
-use quorate_proto::ids::{GroupId, ReplicaId};
+use quorate_proto::ids::{RaftGroupId, ReplicaId};
 
 /// Set in the IDs of replicas that joined later. Group IDs never reach it.
 const JOINED_BIT: u64 = 1 << 63;
@@ -17,13 +17,13 @@ const RESTART_COUNT_SHIFT: u32 = 56;
 
 #[derive(Debug, Default)]
 struct Inner {
-    by_replica: BTreeMap<(GroupId, ReplicaId), GroupId>,
+    by_replica: BTreeMap<(RaftGroupId, ReplicaId), RaftGroupId>,
     /// The group of each ID, until its files are deleted.
-    owners: BTreeMap<GroupId, GroupId>,
+    owners: BTreeMap<RaftGroupId, RaftGroupId>,
     /// The replica of each group that is hosted now, or was last.
-    current: BTreeMap<GroupId, ReplicaId>,
+    current: BTreeMap<RaftGroupId, ReplicaId>,
     /// IDs of files whose log is lost.
-    orphaned: BTreeSet<GroupId>,
+    orphaned: BTreeSet<RaftGroupId>,
 }
 
 /// All storage IDs of a node. Shared with the threads that receive snapshots.
@@ -34,7 +34,7 @@ pub struct StorageIds {
 
 impl StorageIds {
     /// Registers a replica whose data were found at startup.
-    pub fn recovered(&self, group: GroupId, replica: ReplicaId, storage_id: GroupId) {
+    pub fn recovered(&self, group: RaftGroupId, replica: ReplicaId, storage_id: RaftGroupId) {
         let mut inner = self.inner.write();
         inner.by_replica.insert((group, replica), storage_id);
         inner.owners.insert(storage_id, group);
@@ -42,18 +42,19 @@ impl StorageIds {
 
     /// Marks IDs whose files the WAL does not know. They are not reused, because the WAL's disk may merely be
     /// unmounted.
-    pub fn mark_orphaned(&self, storage_ids: impl IntoIterator<Item = GroupId>) {
+    pub fn mark_orphaned(&self, storage_ids: impl IntoIterator<Item = RaftGroupId>) {
         let mut inner = self.inner.write();
         inner.orphaned.extend(storage_ids);
     }
 
     /// Makes a replica the hosted one of its group, and returns its ID.
-    pub fn assign(&self, assignment: &Assignment) -> GroupId {
+    pub fn assign(&self, assignment: &Assignment) -> RaftGroupId {
         let (group, replica) = (assignment.group, assignment.replica);
         let joins = assignment.change.is_some_and(|change| change.add == replica);
         let mut inner = self.inner.write();
         inner.current.insert(group, replica);
-        let alternatives = (0..64).map(|times| GroupId(JOINED_BIT | (times << RESTART_COUNT_SHIFT) | replica.get()));
+        let alternatives =
+            (0..64).map(|times| RaftGroupId(JOINED_BIT | (times << RESTART_COUNT_SHIFT) | replica.get()));
         let first = (!joins).then_some(group);
         let fresh = first
             .into_iter()
@@ -67,7 +68,7 @@ impl StorageIds {
 
     /// The ID of the group's hosted replica, or the group ID if there is none.
     #[must_use]
-    pub fn current(&self, group: GroupId) -> GroupId {
+    pub fn current(&self, group: RaftGroupId) -> RaftGroupId {
         let inner = self.inner.read();
         let storage_id = inner.current.get(&group).and_then(|replica| inner.by_replica.get(&(group, *replica)));
         storage_id.copied().unwrap_or(group)
@@ -75,7 +76,7 @@ impl StorageIds {
 
     /// The ID of this replica, if it is the hosted one.
     #[must_use]
-    pub fn hosted(&self, group: GroupId, replica: ReplicaId) -> Option<GroupId> {
+    pub fn hosted(&self, group: RaftGroupId, replica: ReplicaId) -> Option<RaftGroupId> {
         let inner = self.inner.read();
         let current = inner.current.get(&group) == Some(&replica);
         inner.by_replica.get(&(group, replica)).copied().filter(|_| current)
@@ -83,7 +84,7 @@ impl StorageIds {
 
     /// The group whose hosted replica has this ID. `None` if that replica has been replaced.
     #[must_use]
-    pub fn group(&self, storage_id: GroupId) -> Option<GroupId> {
+    pub fn group(&self, storage_id: RaftGroupId) -> Option<RaftGroupId> {
         let inner = self.inner.read();
         let group = *inner.owners.get(&storage_id)?;
         (*inner.by_replica.get(&(group, *inner.current.get(&group)?))? == storage_id).then_some(group)
@@ -91,12 +92,12 @@ impl StorageIds {
 
     /// The group that this ID belongs to, even if its replica has been replaced or is being deleted.
     #[must_use]
-    pub fn owner(&self, storage_id: GroupId) -> Option<GroupId> {
+    pub fn owner(&self, storage_id: RaftGroupId) -> Option<RaftGroupId> {
         self.inner.read().owners.get(&storage_id).copied()
     }
 
     /// The files of this ID have been deleted.
-    pub fn on_removed(&self, storage_id: GroupId) {
+    pub fn on_removed(&self, storage_id: RaftGroupId) {
         let mut inner = self.inner.write();
         if !inner.by_replica.values().any(|used| *used == storage_id) {
             inner.owners.remove(&storage_id);
@@ -104,7 +105,7 @@ impl StorageIds {
     }
 
     /// Forgets a replica, and returns its ID if it has data.
-    pub fn retire(&self, group: GroupId, replica: ReplicaId) -> Option<GroupId> {
+    pub fn retire(&self, group: RaftGroupId, replica: ReplicaId) -> Option<RaftGroupId> {
         let mut inner = self.inner.write();
         if inner.current.get(&group) == Some(&replica) {
             inner.current.remove(&group);
@@ -132,7 +133,7 @@ mod tests {
             partition_count: 1,
             partitioner: quorate_proto::slot::Partitioner::Xxh3,
             recovered: false,
-            group: GroupId(7),
+            group: RaftGroupId(7),
             replica: ReplicaId(replica),
             topic: "default/orders".into(),
             topic_id: TopicId(9),
@@ -149,35 +150,35 @@ mod tests {
     #[test]
     fn a_replacement_replica_gets_its_own_storage_id() {
         let storage_ids = StorageIds::default();
-        assert_eq!(storage_ids.assign(&assignment(1, false)), GroupId(7));
-        assert_eq!(storage_ids.group(GroupId(7)), Some(GroupId(7)));
+        assert_eq!(storage_ids.assign(&assignment(1, false)), RaftGroupId(7));
+        assert_eq!(storage_ids.group(RaftGroupId(7)), Some(RaftGroupId(7)));
         let joined = storage_ids.assign(&assignment(12, true));
-        assert_ne!(joined, GroupId(7));
-        assert_eq!((storage_ids.current(GroupId(7)), storage_ids.group(joined)), (joined, Some(GroupId(7))));
-        assert_eq!(storage_ids.hosted(GroupId(7), ReplicaId(12)), Some(joined));
-        assert_eq!(storage_ids.hosted(GroupId(7), ReplicaId(1)), None, "the old replica accepts no snapshots");
-        assert_eq!(storage_ids.group(GroupId(7)), None, "late notices for the old replica are dropped");
-        assert_eq!(storage_ids.retire(GroupId(7), ReplicaId(1)), Some(GroupId(7)));
-        assert_eq!(storage_ids.retire(GroupId(7), ReplicaId(1)), None);
-        assert_eq!(storage_ids.current(GroupId(7)), joined);
+        assert_ne!(joined, RaftGroupId(7));
+        assert_eq!((storage_ids.current(RaftGroupId(7)), storage_ids.group(joined)), (joined, Some(RaftGroupId(7))));
+        assert_eq!(storage_ids.hosted(RaftGroupId(7), ReplicaId(12)), Some(joined));
+        assert_eq!(storage_ids.hosted(RaftGroupId(7), ReplicaId(1)), None, "the old replica accepts no snapshots");
+        assert_eq!(storage_ids.group(RaftGroupId(7)), None, "late notices for the old replica are dropped");
+        assert_eq!(storage_ids.retire(RaftGroupId(7), ReplicaId(1)), Some(RaftGroupId(7)));
+        assert_eq!(storage_ids.retire(RaftGroupId(7), ReplicaId(1)), None);
+        assert_eq!(storage_ids.current(RaftGroupId(7)), joined);
     }
 
     #[test]
     fn the_storage_ids_of_orphaned_files_are_not_reused() {
         let storage_ids = StorageIds::default();
-        storage_ids.mark_orphaned([GroupId(7), GroupId(JOINED_BIT | 1)]);
+        storage_ids.mark_orphaned([RaftGroupId(7), RaftGroupId(JOINED_BIT | 1)]);
         let alternatives = storage_ids.assign(&assignment(1, false));
-        assert!(![GroupId(7), GroupId(JOINED_BIT | 1)].contains(&alternatives));
+        assert!(![RaftGroupId(7), RaftGroupId(JOINED_BIT | 1)].contains(&alternatives));
         assert_eq!(
-            (storage_ids.current(GroupId(7)), storage_ids.group(alternatives)),
-            (alternatives, Some(GroupId(7)))
+            (storage_ids.current(RaftGroupId(7)), storage_ids.group(alternatives)),
+            (alternatives, Some(RaftGroupId(7)))
         );
     }
 
     #[test]
     fn a_replica_keeps_its_storage_id_across_restarts() {
         let storage_ids = StorageIds::default();
-        storage_ids.recovered(GroupId(7), ReplicaId(12), GroupId(JOINED_BIT | 12));
-        assert_eq!(storage_ids.assign(&assignment(12, false)), GroupId(JOINED_BIT | 12));
+        storage_ids.recovered(RaftGroupId(7), ReplicaId(12), RaftGroupId(JOINED_BIT | 12));
+        assert_eq!(storage_ids.assign(&assignment(12, false)), RaftGroupId(JOINED_BIT | 12));
     }
 }

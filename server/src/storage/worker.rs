@@ -13,7 +13,7 @@ use quorate_consensus::node::retention::SegmentSurvey;
 use quorate_consensus::node::StateMachineImage;
 use quorate_host::space::is_resource_exhausted;
 use quorate_proto::control::Shard;
-use quorate_proto::ids::{GroupId, LogIndex, ReplicaId};
+use quorate_proto::ids::{LogIndex, RaftGroupId, ReplicaId};
 
 use super::checkpoint::Checkpoint;
 use super::error::StorageError;
@@ -51,14 +51,14 @@ pub enum StorageNotice {
     /// Everything up to the checkpoint's index is flushed.
     Checkpointed {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The checkpoint to write to the WAL.
         checkpoint: Checkpoint,
     },
     /// A snapshot is ready to be sent.
     SnapshotReady {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The replica that needs it.
         to: ReplicaId,
         /// Its position and state.
@@ -69,7 +69,7 @@ pub enum StorageNotice {
     /// A staged snapshot has replaced the group's files.
     Installed {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// Its checkpoint, of the new generation.
         checkpoint: Checkpoint,
         /// The state machine in it.
@@ -78,28 +78,28 @@ pub enum StorageNotice {
     /// The sizes and ages of the group's segments, for retention.
     Surveyed {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// Its segments.
         usage: SegmentSurvey,
     },
     /// The queue of the group shrank to this many bytes.
     Backlog {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// Bytes still queued.
         bytes: u64,
     },
     /// The group's files have been deleted.
     Removed {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
     },
     /// A write failed for lack of space, and is being retried (protocol B5).
     DiskFull,
     /// The group's files are damaged and are no longer served (protocol B6).
     Damaged {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// A description of the damage.
         reason: String,
     },
@@ -110,7 +110,7 @@ pub enum StorageNotice {
 impl StorageNotice {
     /// The group that it concerns, if it concerns only one.
     #[must_use]
-    pub fn group(&self) -> Option<GroupId> {
+    pub fn group(&self) -> Option<RaftGroupId> {
         match self {
             Self::Checkpointed { group, .. }
             | Self::SnapshotReady { group, .. }
@@ -127,12 +127,12 @@ impl StorageNotice {
 /// The files of all partitions, until the storage threads take them over.
 pub struct Storage {
     settings: StorageSettings,
-    groups: BTreeMap<GroupId, PartitionFiles>,
+    groups: BTreeMap<RaftGroupId, PartitionFiles>,
     /// Groups whose files stay untouched, because they failed to recover or their replica is being replaced.
-    preserved: BTreeSet<GroupId>,
+    preserved: BTreeSet<RaftGroupId>,
     staged: StagedSnapshots,
     /// Groups that were found damaged while running. Their files are no longer served (protocol B6).
-    damaged: BTreeMap<GroupId, String>,
+    damaged: BTreeMap<RaftGroupId, String>,
     trash: Trash,
     space_level: Arc<AtomicU32>,
     /// Holds the older idempotency keys. With `None`, every state machine keeps all its keys in memory.
@@ -167,7 +167,7 @@ impl Storage {
     /// Opens a checkpoint's files, and loads its state machine.
     fn open_files(
         &self,
-        group: GroupId,
+        group: RaftGroupId,
         checkpoint: &Checkpoint,
     ) -> Result<(PartitionFiles, StateMachineImage), StorageError> {
         let StorageSettings { partitions, segment_bytes } = &self.settings;
@@ -192,7 +192,11 @@ impl Storage {
     ///
     /// # Errors
     /// Files are missing or damaged, or an I/O error. The files are then left untouched.
-    pub fn recover(&mut self, group: GroupId, checkpoint: Option<Bytes>) -> Result<Option<Recovered>, StorageError> {
+    pub fn recover(
+        &mut self,
+        group: RaftGroupId,
+        checkpoint: Option<Bytes>,
+    ) -> Result<Option<Recovered>, StorageError> {
         let recovered = self.try_recover(group, checkpoint);
         if recovered.is_err() {
             self.preserved.insert(group);
@@ -200,7 +204,11 @@ impl Storage {
         recovered
     }
 
-    fn try_recover(&mut self, group: GroupId, checkpoint: Option<Bytes>) -> Result<Option<Recovered>, StorageError> {
+    fn try_recover(
+        &mut self,
+        group: RaftGroupId,
+        checkpoint: Option<Bytes>,
+    ) -> Result<Option<Recovered>, StorageError> {
         let partitions = &self.settings.partitions;
         if let Some(what) = scrub::damage_marker(partitions, group) {
             return Err(StorageError::corrupt(&group_dir(partitions, group), 0, what));
@@ -219,7 +227,7 @@ impl Storage {
 
     /// Leaves a group's files untouched: their replica is being replaced, and is kept until the promotion (protocol
     /// M1).
-    pub fn preserve(&mut self, group: GroupId) {
+    pub fn preserve(&mut self, group: RaftGroupId) {
         self.preserved.insert(group);
     }
 
@@ -325,7 +333,7 @@ impl<F: Fn(StorageNotice)> Worker<F> {
 
     /// Answers a read from the indexes. The records themselves are read on other threads. The caller may have gone
     /// away.
-    fn serve_read(&mut self, group: GroupId, read: Read) {
+    fn serve_read(&mut self, group: RaftGroupId, read: Read) {
         match read {
             Read::Segment { offset, reply } => {
                 let _ = reply.send(self.read(group, |files| files.segment(offset)));
@@ -345,13 +353,13 @@ impl<F: Fn(StorageNotice)> Worker<F> {
         }
     }
 
-    fn files(&mut self, group: GroupId) -> Result<&mut PartitionFiles, StorageError> {
+    fn files(&mut self, group: RaftGroupId) -> Result<&mut PartitionFiles, StorageError> {
         self.storage.groups.get_mut(&group).ok_or(StorageError::UnknownGroup(group.get()))
     }
 
     fn read<T>(
         &mut self,
-        group: GroupId,
+        group: RaftGroupId,
         read: impl FnOnce(&mut PartitionFiles) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         if let Some(what) = self.storage.damaged.get(&group) {
@@ -365,7 +373,7 @@ impl<F: Fn(StorageNotice)> Worker<F> {
     }
 
     /// Reports damage once per group (protocol B6). The files are kept for the repair.
-    fn mark_damaged(&mut self, group: GroupId, reason: String) {
+    fn mark_damaged(&mut self, group: RaftGroupId, reason: String) {
         let Some(files) = self.storage.groups.get_mut(&group) else { return };
         if self.storage.damaged.contains_key(&group) {
             return;
@@ -376,7 +384,7 @@ impl<F: Fn(StorageNotice)> Worker<F> {
         (self.notify)(StorageNotice::Damaged { group, reason });
     }
 
-    fn durable_files(&self) -> Vec<(GroupId, Vec<SnapshotFile>)> {
+    fn durable_files(&self) -> Vec<(RaftGroupId, Vec<SnapshotFile>)> {
         let intact = self.storage.groups.iter().filter(|(group, _)| !self.storage.damaged.contains_key(group));
         intact.filter_map(|(group, files)| files.snapshot().map(|(_, files)| (*group, files))).collect()
     }
@@ -509,11 +517,11 @@ impl<F: Fn(StorageNotice)> Worker<F> {
         Ok(())
     }
 
-    fn hosts(&self, group: GroupId) -> bool {
+    fn hosts(&self, group: RaftGroupId) -> bool {
         self.storage.groups.contains_key(&group) || self.storage.preserved.contains(&group)
     }
 
-    fn open(&mut self, group: GroupId) -> Result<(), StorageError> {
+    fn open(&mut self, group: RaftGroupId) -> Result<(), StorageError> {
         let settings = &self.storage.settings;
         if !self.hosts(group) {
             let files = PartitionFiles::create(&settings.partitions, group, settings.segment_bytes)?;
@@ -523,7 +531,7 @@ impl<F: Fn(StorageNotice)> Worker<F> {
     }
 
     /// Deletes received snapshots that will never be installed.
-    fn discard(&mut self, group: GroupId, obsolete: impl IntoIterator<Item = Checkpoint>) {
+    fn discard(&mut self, group: RaftGroupId, obsolete: impl IntoIterator<Item = Checkpoint>) {
         let dir = group_dir(&self.storage.settings.partitions, group);
         let dirs: Vec<PathBuf> = obsolete.into_iter().map(|c| generation_dir(&dir, c.generation)).collect();
         self.purge(&dirs);
@@ -539,7 +547,7 @@ impl<F: Fn(StorageNotice)> Worker<F> {
         }
     }
 
-    fn install(&mut self, group: GroupId, index: LogIndex, state: Bytes) -> Result<(), StorageError> {
+    fn install(&mut self, group: RaftGroupId, index: LogIndex, state: Bytes) -> Result<(), StorageError> {
         let settings = &self.storage.settings;
         let mut checkpoint = self.storage.staged.get(group, index).cloned().ok_or_else(|| {
             StorageError::corrupt(&settings.partitions, 0, format!("no snapshot of {group} at {index}"))

@@ -10,7 +10,7 @@ use quorate_client::core::producer::ProducerCore;
 use quorate_client::core::routes::TopicRoutes;
 use quorate_client::core::{OnGap, ProducerConfig, ProducerIdentity, Record, SourceProgress};
 use quorate_proto::batch::BatchOptions;
-use quorate_proto::ids::{GroupId, NodeId, Offset, PartitionNo, ProducerId, TopicId};
+use quorate_proto::ids::{NodeId, Offset, PartitionNo, ProducerId, RaftGroupId, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 
@@ -88,7 +88,7 @@ pub struct Client {
     /// An error occurred, so the application must exit.
     pub failed: bool,
     /// The successive topics with the same name that it published to, each with the groups of its partitions.
-    pub topics: Vec<(TopicId, Vec<GroupId>)>,
+    pub topics: Vec<(TopicId, Vec<RaftGroupId>)>,
     /// The topic that each record was published to.
     pub sent_to: BTreeMap<Bytes, TopicId>,
     next_sequence: BTreeMap<u64, u64>,
@@ -169,7 +169,7 @@ impl Client {
 
     /// Returns the group of a partition of the current topic.
     #[must_use]
-    pub fn group_of(&self, partition: PartitionNo) -> Option<GroupId> {
+    pub fn group_of(&self, partition: PartitionNo) -> Option<RaftGroupId> {
         self.topics.last()?.1.get(partition.0 as usize).copied()
     }
 

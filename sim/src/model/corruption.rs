@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use quorate_consensus::policy::Policy;
-use quorate_proto::ids::{GroupId, LogIndex};
+use quorate_proto::ids::{LogIndex, RaftGroupId};
 
 use crate::model::data_node::DataNode;
 use crate::model::disk::GroupLog;
@@ -71,14 +71,14 @@ impl GroupLog {
 
 impl<P: Policy> DataNode<P> {
     /// Corrupts one partition that has data of that kind. Returns `None` if none has.
-    pub fn corrupt(&mut self, site: CorruptionSite, pick: u64) -> Option<GroupId> {
-        let mut groups: Vec<GroupId> = self.disk.groups().map(|(group, _)| *group).collect();
+    pub fn corrupt(&mut self, site: CorruptionSite, pick: u64) -> Option<RaftGroupId> {
+        let mut groups: Vec<RaftGroupId> = self.disk.groups().map(|(group, _)| *group).collect();
         let first = one_of(&groups, pick.rotate_left(32))?;
         groups.sort_by_key(|group| *group != first);
         groups.into_iter().find(|group| self.corrupt_group(*group, site, pick).unwrap_or(false))
     }
 
-    fn corrupt_group(&mut self, group: GroupId, site: CorruptionSite, pick: u64) -> Option<bool> {
+    fn corrupt_group(&mut self, group: RaftGroupId, site: CorruptionSite, pick: u64) -> Option<bool> {
         let (log, segments) = (self.disk.group_mut(group)?, self.segments.get_mut(&group)?);
         Some(match site {
             CorruptionSite::Record | CorruptionSite::File => {
@@ -98,11 +98,11 @@ impl<P: Policy> DataNode<P> {
 
     /// Scrubs all data. Returns the partitions with corrupt records, and whether the WAL is corrupt. Each corruption is
     /// reported once.
-    pub fn scrub(&mut self) -> (Vec<GroupId>, bool) {
+    pub fn scrub(&mut self) -> (Vec<RaftGroupId>, bool) {
         self.detect_corruption(true)
     }
 
-    fn detect_corruption(&mut self, full_scrub: bool) -> (Vec<GroupId>, bool) {
+    fn detect_corruption(&mut self, full_scrub: bool) -> (Vec<RaftGroupId>, bool) {
         let (mut records, mut log_damaged) = (Vec::new(), false);
         for (group, segments) in &mut self.segments {
             if BadChecksum::detect(&mut segments.bad_checksum, full_scrub) {
@@ -116,7 +116,7 @@ impl<P: Policy> DataNode<P> {
 
     /// Returns the reason, if any, for quarantining the group's replica at startup.
     #[must_use]
-    pub fn known_corruption(&self, group: GroupId) -> Option<String> {
+    pub fn known_corruption(&self, group: RaftGroupId) -> Option<String> {
         let log = self.disk.group(group).is_some_and(|log| BadChecksum::is_detected(log.bad_checksum));
         let records = self.segments.get(&group).is_some_and(|files| BadChecksum::is_detected(files.bad_checksum));
         (log || records).then(|| format!("its {} are corrupt", if log { "log's entries" } else { "records" }))

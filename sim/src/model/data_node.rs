@@ -11,7 +11,7 @@ use quorate_consensus::policy::Policy;
 use quorate_consensus::replica::ObserverLoss;
 use quorate_consensus::timing::Timing;
 use quorate_proto::control::{Hello, LockProof};
-use quorate_proto::ids::{ClusterId, DiskId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Term};
+use quorate_proto::ids::{ClusterId, DiskId, Incarnation, LogIndex, NodeId, RaftGroupId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 
 use crate::model::bad_checksum::BadChecksum;
@@ -44,11 +44,11 @@ pub struct Process<P: Policy> {
     /// Time of the earliest scheduled tick.
     pub tick_due: Instant,
     /// The latest `serve_until` time per group (F1), as reader threads see it.
-    pub serve_until: BTreeMap<GroupId, BootTime>,
+    pub serve_until: BTreeMap<RaftGroupId, BootTime>,
     /// The term in which that time was published.
-    pub terms: BTreeMap<GroupId, Term>,
+    pub terms: BTreeMap<RaftGroupId, Term>,
     /// The remote log per group, as reader threads see it.
-    pub remote_logs: BTreeMap<GroupId, RemoteLog>,
+    pub remote_logs: BTreeMap<RaftGroupId, RemoteLog>,
     /// An iteration that was paused partway through.
     pub paused_iteration: Option<Iteration>,
     /// SIGTERM was received.
@@ -86,8 +86,8 @@ impl ReplacedReplica {
 #[derive(Debug)]
 pub struct DiskSnapshot {
     incarnation: Incarnation,
-    logs: BTreeMap<GroupId, GroupLog>,
-    segments: BTreeMap<GroupId, Segments>,
+    logs: BTreeMap<RaftGroupId, GroupLog>,
+    segments: BTreeMap<RaftGroupId, Segments>,
     directory: Bytes,
 }
 
@@ -101,11 +101,11 @@ pub struct DataNode<P: Policy> {
     /// Its WAL.
     pub disk: Disk,
     /// Its segments. The page cache preserves them across a process crash.
-    pub segments: BTreeMap<GroupId, Segments>,
+    pub segments: BTreeMap<RaftGroupId, Segments>,
     /// Its key index, rebuilt at every start.
-    pub keys: BTreeMap<GroupId, KeyIndex>,
+    pub keys: BTreeMap<RaftGroupId, KeyIndex>,
     /// Snapshots received, not yet installed.
-    pub received_snapshots: BTreeMap<(GroupId, LogIndex), Vec<SnapshotFiles>>,
+    pub received_snapshots: BTreeMap<(RaftGroupId, LogIndex), Vec<SnapshotFiles>>,
     /// Number of process starts.
     pub incarnation: Incarnation,
     /// The process, unless it is down.
@@ -125,13 +125,13 @@ pub struct DataNode<P: Policy> {
     /// The intervals and sizes of tiered storage.
     pub tiering: TieringLimits,
     /// Checkpoints made by this process. The log decides which of them survives a crash.
-    pub new_checkpoints: BTreeMap<GroupId, (LogIndex, Term, Bytes)>,
+    pub new_checkpoints: BTreeMap<RaftGroupId, (LogIndex, Term, Bytes)>,
     /// Number of host reboots.
     pub boots: u64,
     /// Term by index of logs that were deliberately destroyed. Everything before the first index was compacted.
-    pub destroyed_logs: BTreeMap<GroupId, BTreeMap<u64, u64>>,
+    pub destroyed_logs: BTreeMap<RaftGroupId, BTreeMap<u64, u64>>,
     /// Data of replaced replicas, kept on disk until the replacement is promoted (M1).
-    pub replaced: BTreeMap<GroupId, ReplacedReplica>,
+    pub replaced: BTreeMap<RaftGroupId, ReplacedReplica>,
     /// Number of times that the disk was replaced by an empty one.
     pub wipes: u64,
     /// The log is suspect (B2), for example after a flush error (B3).
@@ -198,7 +198,7 @@ impl<P: Policy> DataNode<P> {
     /// Rolls the host back to its disk snapshot, with a new boot ID.
     pub fn roll_back(&mut self) {
         let Some(snapshot) = self.disk_snapshot.take() else { return };
-        let groups: Vec<GroupId> = self.disk.groups().map(|(group, _)| *group).collect();
+        let groups: Vec<RaftGroupId> = self.disk.groups().map(|(group, _)| *group).collect();
         groups.into_iter().for_each(|group| self.destroy_group(group));
         for (group, log) in snapshot.logs {
             self.disk.restore_group(group, log);
@@ -244,7 +244,7 @@ impl<P: Policy> DataNode<P> {
             core.of_mut(*group).retain_data(*group, kept.replica);
         }
         let mut out = Vec::new();
-        let groups: Vec<GroupId> = self.disk.groups().map(|(group, _)| *group).collect();
+        let groups: Vec<RaftGroupId> = self.disk.groups().map(|(group, _)| *group).collect();
         for group in groups {
             self.open(core.of_mut(group), group, clock, &mut out);
         }
@@ -262,7 +262,7 @@ impl<P: Policy> DataNode<P> {
         out
     }
 
-    fn open(&mut self, core: &mut NodeCore<P>, group: GroupId, clock: BootTime, out: &mut Vec<NodeEffect>) {
+    fn open(&mut self, core: &mut NodeCore<P>, group: RaftGroupId, clock: BootTime, out: &mut Vec<NodeEffect>) {
         let log = self.disk.group(group).expect("listed");
         let Some(restored) = log.restored() else { return };
         let restored = restored.expect("a simulated disk keeps what it acknowledged");
@@ -294,7 +294,7 @@ impl<P: Policy> DataNode<P> {
     }
 
     /// Moves a replica's data aside, because another replica replaces it on this node.
-    pub fn move_aside(&mut self, group: GroupId, replica: ReplicaId) {
+    pub fn move_aside(&mut self, group: RaftGroupId, replica: ReplicaId) {
         let (log, segments) = (self.disk.group(group).cloned(), self.segments.get(&group).cloned());
         self.destroy_group(group);
         if let (Some(log), Some(segments)) = (log, segments) {
@@ -304,7 +304,7 @@ impl<P: Policy> DataNode<P> {
 
     /// Deletes a retired replica's data. If it is the hosted replica and was replacing another, the next start finds
     /// the replaced replica's data again.
-    pub fn retire(&mut self, group: GroupId, replica: ReplicaId, hosted: bool) {
+    pub fn retire(&mut self, group: RaftGroupId, replica: ReplicaId, hosted: bool) {
         if hosted {
             self.destroy_group(group);
             if let Some(kept) = self.replaced.remove(&group) {
@@ -318,7 +318,7 @@ impl<P: Policy> DataNode<P> {
     }
 
     /// Destroys a group's data. Earlier acknowledgements based on it remain valid.
-    pub fn destroy_group(&mut self, group: GroupId) {
+    pub fn destroy_group(&mut self, group: RaftGroupId) {
         self.note_flushed_entries(group);
         self.new_checkpoints.remove(&group);
         self.disk.delete_group(group);
@@ -327,7 +327,7 @@ impl<P: Policy> DataNode<P> {
     }
 
     /// Notes which entries of a group were flushed, for the majority checker, before they are destroyed.
-    pub fn note_flushed_entries(&mut self, group: GroupId) {
+    pub fn note_flushed_entries(&mut self, group: RaftGroupId) {
         if let Some(log) = self.disk.group(group) {
             let held = log.entries.values().map(|entry| (entry.index, entry.term)).collect();
             self.destroyed_logs.insert(group, held);
@@ -336,7 +336,7 @@ impl<P: Policy> DataNode<P> {
 
     /// Returns true if a destroyed log contained this entry.
     #[must_use]
-    pub fn had_flushed(&self, group: GroupId, index: u64, term: u64) -> bool {
+    pub fn had_flushed(&self, group: RaftGroupId, index: u64, term: u64) -> bool {
         self.destroyed_logs.get(&group).is_some_and(|held| match held.get(&index) {
             Some(of) => *of == term,
             None => held.first_key_value().is_some_and(|(first, _)| *first > index),
@@ -345,7 +345,7 @@ impl<P: Policy> DataNode<P> {
 
     /// Returns the group's newest checkpoint in storage, which the log may not reference yet.
     #[must_use]
-    pub fn checkpoint(&self, group: GroupId) -> Option<(LogIndex, Term, Bytes)> {
+    pub fn checkpoint(&self, group: RaftGroupId) -> Option<(LogIndex, Term, Bytes)> {
         let durable = self.disk.group(group).and_then(|log| log.pairs.get(CHECKPOINT)).map(decode_checkpoint);
         durable.into_iter().chain(self.new_checkpoints.get(&group).cloned()).max_by_key(|(index, ..)| *index)
     }

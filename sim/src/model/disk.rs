@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_consensus::effect::{PersistWrite, RecoveredLog};
 use quorate_consensus::{replica, space};
-use quorate_proto::ids::{GroupId, LogIndex, PersistId};
+use quorate_proto::ids::{LogIndex, PersistId, RaftGroupId};
 use raft::eraftpb::{Entry, HardState};
 
 use crate::model::bad_checksum::BadChecksum;
@@ -29,7 +29,7 @@ pub enum Job {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Done {
     /// A write.
-    Persisted(GroupId, PersistId),
+    Persisted(RaftGroupId, PersistId),
     /// A token.
     Token(u64),
     /// The canary.
@@ -126,7 +126,7 @@ impl GroupLog {
 /// One disk.
 #[derive(Debug, Default)]
 pub struct Disk {
-    groups: BTreeMap<GroupId, GroupLog>,
+    groups: BTreeMap<RaftGroupId, GroupLog>,
     waiting: VecDeque<Job>,
     in_flight: Vec<Job>,
     /// The next flush fails (B3).
@@ -205,7 +205,7 @@ impl Disk {
     }
 
     /// Drops the group's vote, and any term after that of its last entry.
-    pub fn lose_votes(&mut self, group: GroupId) {
+    pub fn lose_votes(&mut self, group: RaftGroupId) {
         let Some(log) = self.groups.get_mut(&group) else { return };
         let term = log.entries.last_key_value().map(|(_, entry)| entry.term);
         if let (Some(hard_state), Some(term)) = (&mut log.hard_state, term) {
@@ -215,7 +215,7 @@ impl Disk {
     }
 
     /// Deletes all data of a group, including queued writes.
-    pub fn delete_group(&mut self, group: GroupId) {
+    pub fn delete_group(&mut self, group: RaftGroupId) {
         let others = |job: &Job| !matches!(job, Job::Write(write) if write.group == group);
         self.groups.remove(&group);
         self.waiting.retain(others);
@@ -223,24 +223,24 @@ impl Disk {
     }
 
     /// Replaces a group's log with a saved one.
-    pub fn restore_group(&mut self, group: GroupId, log: GroupLog) {
+    pub fn restore_group(&mut self, group: RaftGroupId, log: GroupLog) {
         self.delete_group(group);
         self.groups.insert(group, log);
     }
 
     /// Returns the flushed state of a group.
     #[must_use]
-    pub fn group(&self, group: GroupId) -> Option<&GroupLog> {
+    pub fn group(&self, group: RaftGroupId) -> Option<&GroupLog> {
         self.groups.get(&group)
     }
 
     /// Returns the flushed state of a group, for fault injection.
-    pub fn group_mut(&mut self, group: GroupId) -> Option<&mut GroupLog> {
+    pub fn group_mut(&mut self, group: RaftGroupId) -> Option<&mut GroupLog> {
         self.groups.get_mut(&group)
     }
 
     /// Returns all groups.
-    pub fn groups(&self) -> impl Iterator<Item = (&GroupId, &GroupLog)> {
+    pub fn groups(&self) -> impl Iterator<Item = (&RaftGroupId, &GroupLog)> {
         self.groups.iter()
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::internal::{Extent, Manifest};
 use quorate_proto::tiering::ObjectName;
 
@@ -86,7 +86,7 @@ pub struct JobTiming {
 #[derive(Debug, Default)]
 pub struct ObjectStore {
     /// The folder of each partition.
-    pub folders: BTreeMap<GroupId, Folder>,
+    pub folders: BTreeMap<RaftGroupId, Folder>,
     /// The injected faults, and when each one ends.
     faults: Vec<(StoreFault, Instant)>,
     healed: bool,

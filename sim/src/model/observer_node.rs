@@ -8,7 +8,7 @@ use quorate_consensus::policy::Policy;
 use quorate_consensus::timing::Timing;
 use quorate_proto::access::Principal;
 use quorate_proto::control::{LogIntegrity, ObserverInfo};
-use quorate_proto::ids::{ClusterId, DiskId, GroupId, Incarnation, LogIndex, NodeId};
+use quorate_proto::ids::{ClusterId, DiskId, Incarnation, LogIndex, NodeId, RaftGroupId};
 use quorate_proto::time::{BootTime, LogTime};
 
 use crate::model::disk::Disk;
@@ -103,12 +103,12 @@ impl<P: Policy> ObserverNode<P> {
         config.initial_admin = initial_admin;
         config.disk = DiskId(u128::from(self.id.0) + 1_000_000 * u128::from(self.wipes));
         // As in a real start, an empty disk may be new or may have lost a log. The marker stays until it rejoins.
-        if self.disk.group(GroupId::DIRECTORY).is_none() {
+        if self.disk.group(RaftGroupId::DIRECTORY).is_none() {
             self.log_trust = LogIntegrity::Empty;
         }
         config.log_integrity = self.log_trust;
         config.steady_time = self.steady_time;
-        let log = self.disk.group(GroupId::DIRECTORY).and_then(crate::model::disk::GroupLog::restored);
+        let log = self.disk.group(RaftGroupId::DIRECTORY).and_then(crate::model::disk::GroupLog::restored);
         let restored = log.map(|log| log.expect("a simulated disk keeps what it acknowledged"));
         // The newest snapshot whose position lies within the log.
         let last = restored
@@ -137,7 +137,7 @@ impl<P: Policy> ObserverNode<P> {
         let snapshot = self.snapshots.last().map_or(0, |(index, _)| index.0);
         self.disk
             .lose_tail(entries, |log| log.entries.first_key_value().map_or(0, |(first, _)| first - 1).max(snapshot));
-        self.disk.lose_votes(GroupId::DIRECTORY);
+        self.disk.lose_votes(RaftGroupId::DIRECTORY);
         self.log_trust = LogIntegrity::Suspect;
         self.checked_index = LogIndex::ZERO;
     }
@@ -145,7 +145,7 @@ impl<P: Policy> ObserverNode<P> {
     /// Returns true if its log has everything that it ever acknowledged.
     #[must_use]
     pub fn is_trusted(&self) -> bool {
-        self.log_trust == LogIntegrity::Intact && self.disk.group(GroupId::DIRECTORY).is_some()
+        self.log_trust == LogIntegrity::Intact && self.disk.group(RaftGroupId::DIRECTORY).is_some()
     }
 
     /// Returns true if the process is running and not paused.

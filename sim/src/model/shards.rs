@@ -9,7 +9,7 @@ use quorate_consensus::node::{shards, NodeConfig, NodeCore, NodeEffect, NodeEven
 use quorate_consensus::partition::{Digest, Partition};
 use quorate_consensus::policy::Policy;
 use quorate_proto::control::Shard;
-use quorate_proto::ids::{GroupId, LogIndex, Offset, PermitEpoch, ReplicaId, Term};
+use quorate_proto::ids::{LogIndex, Offset, PermitEpoch, RaftGroupId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 
 /// The mailboxes of all shards.
@@ -81,16 +81,16 @@ impl<P: Policy> Cores<P> {
         Self(Shard::all(count).map(|shard| NodeCore::new(config.for_shard(shard), now)).collect())
     }
 
-    fn index_of(&self, group: GroupId) -> usize {
+    fn index_of(&self, group: RaftGroupId) -> usize {
         Shard::of(group, self.0.len() as u32).index()
     }
 
-    fn of(&self, group: GroupId) -> &NodeCore<P> {
+    fn of(&self, group: RaftGroupId) -> &NodeCore<P> {
         &self.0[self.index_of(group)]
     }
 
     /// The core that owns a group.
-    pub fn of_mut(&mut self, group: GroupId) -> &mut NodeCore<P> {
+    pub fn of_mut(&mut self, group: RaftGroupId) -> &mut NodeCore<P> {
         let index = self.index_of(group);
         &mut self.0[index]
     }
@@ -124,43 +124,43 @@ impl<P: Policy> Cores<P> {
         shards::LogTrust::holds_for_node(&self.0.iter().map(|core| core.log_trust(now)).collect::<Vec<_>>())
     }
 
-    pub fn partition(&self, group: GroupId, now: BootTime) -> Option<PartitionStatus> {
+    pub fn partition(&self, group: RaftGroupId, now: BootTime) -> Option<PartitionStatus> {
         self.of(group).partition(group, now)
     }
 
-    pub fn state_machine(&self, group: GroupId) -> Option<&Partition> {
+    pub fn state_machine(&self, group: RaftGroupId) -> Option<&Partition> {
         self.of(group).state_machine(group)
     }
 
-    pub fn fence_until(&self, group: GroupId, now: BootTime) -> BootTime {
+    pub fn fence_until(&self, group: RaftGroupId, now: BootTime) -> BootTime {
         self.of(group).fence_until(group, now)
     }
 
-    pub fn handoff_elapsed(&self, group: GroupId, now: BootTime) -> Duration {
+    pub fn handoff_elapsed(&self, group: RaftGroupId, now: BootTime) -> Duration {
         self.of(group).handoff_elapsed(group, now)
     }
 
-    pub fn leadership(&self, group: GroupId) -> Option<(Term, PermitEpoch)> {
+    pub fn leadership(&self, group: RaftGroupId) -> Option<(Term, PermitEpoch)> {
         self.of(group).leadership(group)
     }
 
-    pub fn term(&self, group: GroupId) -> Option<Term> {
+    pub fn term(&self, group: RaftGroupId) -> Option<Term> {
         self.of(group).term(group)
     }
 
-    pub fn voter_sets(&self, group: GroupId) -> Vec<Vec<ReplicaId>> {
+    pub fn voter_sets(&self, group: RaftGroupId) -> Vec<Vec<ReplicaId>> {
         self.of(group).voter_sets(group)
     }
 
-    pub fn voter_sets_at(&self, group: GroupId, index: LogIndex) -> Vec<Vec<ReplicaId>> {
+    pub fn voter_sets_at(&self, group: RaftGroupId, index: LogIndex) -> Vec<Vec<ReplicaId>> {
         self.of(group).voter_sets_at(group, index)
     }
 
-    pub fn digest(&self, group: GroupId) -> Option<(Offset, Digest)> {
+    pub fn digest(&self, group: RaftGroupId) -> Option<(Offset, Digest)> {
         self.of(group).digest(group)
     }
 
-    pub fn applied_range(&self, group: GroupId) -> Option<(LogIndex, Offset, Offset)> {
+    pub fn applied_range(&self, group: RaftGroupId) -> Option<(LogIndex, Offset, Offset)> {
         self.of(group).applied_range(group)
     }
 }

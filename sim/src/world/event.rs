@@ -11,7 +11,7 @@ use quorate_consensus::node::NodeEvent;
 use quorate_consensus::observer::ObserverEvent;
 use quorate_consensus::policy::Policy;
 use quorate_proto::control::{ExitNotice, LastHeard, SessionDown, SessionUp};
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, Offset, PartitionNo, Term, Ticket};
+use quorate_proto::ids::{Incarnation, NodeId, Offset, PartitionNo, RaftGroupId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Receipt;
 
@@ -33,7 +33,7 @@ pub(crate) enum Message {
     Publish(Box<PublishMessage>),
     PublishResponse(RequestTag, u64, Box<Result<Receipt, Refusal>>),
     /// A request for a partition's end offset: read ID and group.
-    Read(u64, GroupId),
+    Read(u64, RaftGroupId),
     ReadResponse(u64, Box<Result<(Offset, Term), Refusal>>),
     /// A key lookup or resolve, with its request ID.
     Key(u64, Box<KeyRequest>),
@@ -51,14 +51,14 @@ pub(crate) enum Message {
 pub(crate) struct PublishMessage {
     pub tag: RequestTag,
     pub producer: u64,
-    pub group: GroupId,
+    pub group: RaftGroupId,
     pub batch: bytes::Bytes,
     pub deadline: Duration,
 }
 
 impl PublishMessage {
     /// Wraps a batch that is sent as a unary call.
-    pub(crate) fn unary(group: GroupId, batch: bytes::Bytes) -> Self {
+    pub(crate) fn unary(group: RaftGroupId, batch: bytes::Bytes) -> Self {
         Self { tag: RequestTag(0), producer: 0, group, batch, deadline: Duration::ZERO }
     }
 }
@@ -69,7 +69,7 @@ pub(crate) struct PendingPublish {
     pub stream: u64,
     pub tag: RequestTag,
     pub producer: u64,
-    pub group: GroupId,
+    pub group: RaftGroupId,
 }
 
 /// A scheduled event.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_consensus::policy::Policy;
 use quorate_proto::control::Role;
-use quorate_proto::ids::{GroupId, NodeId, PartitionNo};
+use quorate_proto::ids::{NodeId, PartitionNo, RaftGroupId};
 
 use super::{World, OBSERVERS, PARTITIONS};
 use crate::checker::delivery::{duplicates, linearizability, ordering};
@@ -81,7 +81,7 @@ impl<P: Policy> World<P> {
         self.check(result);
     }
 
-    fn check_partition(&mut self, group: GroupId) {
+    fn check_partition(&mut self, group: RaftGroupId) {
         let (now, checkers) = (self.now, &self.checkers);
         // Applied entries are committed, so their union must contain every acknowledged record.
         let log = checkers.offsets.log(group);
@@ -121,7 +121,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Returns true if the member is running and no disk fault excuses it from having all records.
-    fn must_be_caught_up(&self, id: NodeId, group: GroupId) -> bool {
+    fn must_be_caught_up(&self, id: NodeId, group: RaftGroupId) -> bool {
         let node = &self.nodes[&id];
         let status = node.process.as_ref().and_then(|process| process.core.partition(group, node.clock.read(self.now)));
         let Some(report) = status.map(|status| status.report) else { return false };

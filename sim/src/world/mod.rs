@@ -23,7 +23,7 @@ use std::time::Duration;
 use quorate_client::core::routes::TopicRoutes;
 use quorate_consensus::policy::Policy;
 use quorate_consensus::timing::Timing;
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{Incarnation, NodeId, RaftGroupId, ReplicaId, Term, Ticket};
 
 pub use crate::hosts::{NODES, OBSERVERS, SPARE};
 pub(crate) use event::{publish_event, Event, Message, PendingPublish, PublishMessage};
@@ -93,7 +93,7 @@ pub struct World<P: Policy> {
     pub(crate) newest_routes: Option<(u64, Arc<TopicRoutes>)>,
     /// Stream and read ID of each read at a node, by ticket.
     pub(crate) read_tickets: BTreeMap<(NodeId, Ticket), (u64, u64)>,
-    pub(crate) reads: BTreeMap<u64, (GroupId, NodeId, Instant)>,
+    pub(crate) reads: BTreeMap<u64, (RaftGroupId, NodeId, Instant)>,
     /// Key lookups and resolves in flight.
     pub(crate) key_requests: workload::key_lookups::KeyRequests,
     /// Clock jumps and suspends so far.
@@ -107,11 +107,11 @@ pub struct World<P: Policy> {
     /// Node of each replica.
     pub(crate) members: BTreeMap<ReplicaId, NodeId>,
     /// Replica that each node hosts of each group.
-    pub(crate) hosted: BTreeMap<(NodeId, GroupId), ReplicaId>,
+    pub(crate) hosted: BTreeMap<(NodeId, RaftGroupId), ReplicaId>,
     /// Group of each partition, once known.
-    pub(crate) groups: Vec<GroupId>,
+    pub(crate) groups: Vec<RaftGroupId>,
     /// When each group's leader was last elected or handed off.
-    pub(crate) leader_changed_at: BTreeMap<GroupId, Instant>,
+    pub(crate) leader_changed_at: BTreeMap<RaftGroupId, Instant>,
     /// ID of the next topic. All topics have the same name.
     pub(crate) next_topic_id: u64,
     /// The leader whose own links were impaired.
@@ -123,7 +123,7 @@ pub struct World<P: Policy> {
     /// The simulated operator, who follows the runbooks.
     pub(crate) operator: Option<faults::operator::Operator>,
     /// Elections won in the current iteration. They are checked after its writes.
-    pub(crate) elected: Vec<(GroupId, NodeId, Term)>,
+    pub(crate) elected: Vec<(RaftGroupId, NodeId, Term)>,
     pub(crate) checkers: Checkers,
     pub(crate) trace: Trace,
     pub(crate) coverage: Coverage,

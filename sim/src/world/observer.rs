@@ -11,7 +11,7 @@ use quorate_consensus::observer::event::{AdminRequest, Caller};
 use quorate_consensus::observer::{ObserverCore, ObserverEffect, ObserverEvent};
 use quorate_consensus::policy::Policy;
 use quorate_proto::control::{DiskSpace, LeaseVerdict, LogIntegrity, PermitKind, SessionDown};
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, OperationId, PartitionNo, Ticket, TopicId};
+use quorate_proto::ids::{Incarnation, NodeId, OperationId, PartitionNo, RaftGroupId, Ticket, TopicId};
 use quorate_proto::time::BootTime;
 
 use super::{Event, Message, World, OBSERVERS, PARTITIONS, TOPIC};
@@ -61,7 +61,7 @@ fn operator() -> Caller {
 }
 
 impl<P: Policy> World<P> {
-    pub(crate) fn group_of(&self, partition: PartitionNo) -> Option<GroupId> {
+    pub(crate) fn group_of(&self, partition: PartitionNo) -> Option<RaftGroupId> {
         self.groups.get(partition.0 as usize).copied()
     }
 

@@ -95,7 +95,7 @@ impl Trial<'_> {
         let (partition, gap, longest_pause) =
             self.wait_for_acks(injected_at, fault == Fault::Handoff && !cancelled).await?;
         drop(injection);
-        let group = self.baseline.partitions[partition as usize].group_id;
+        let group = self.baseline.partitions[partition as usize].raft_group_id;
         let record = self.records().await?.into_iter().find(|record| is_new_failover(record, group, last_id));
         Ok(Some(Sample { gap, longest_pause, record: record.filter(|_| fault.moves_leader()) }))
     }
@@ -148,7 +148,7 @@ impl Trial<'_> {
             // The observers may be electing their own leader.
             let records = self.records().await.unwrap_or_default();
             let moved = |group| records.iter().any(|record| is_new_failover(record, group, last_id));
-            if self.baseline.partitions.iter().all(|partition| moved(partition.group_id)) {
+            if self.baseline.partitions.iter().all(|partition| moved(partition.raft_group_id)) {
                 return Ok(());
             }
             self.sleep_or_time_out(injected_at, "no new leader").await?;
@@ -197,5 +197,5 @@ impl Trial<'_> {
 }
 
 fn is_new_failover(record: &Failover, group: u64, last_id: u64) -> bool {
-    record.group_id == group && record.id > last_id && !record.withdrawn
+    record.raft_group_id == group && record.id > last_id && !record.withdrawn
 }

@@ -285,7 +285,7 @@ impl Scenario<'_> {
                     for partition in &topology.partitions {
                         let indexes = || partition.replicas.iter().map(|replica| replica.last_index);
                         let current = (indexes().max().unwrap_or(0), partition.high_watermark);
-                        let (goal, end) = *goals.entry(partition.group_id).or_insert(current);
+                        let (goal, end) = *goals.entry(partition.raft_group_id).or_insert(current);
                         let is_tiered = self.plan.load.tiered && partition.topic == self.topic;
                         if is_tiered && partition.tiering.as_ref().is_none_or(|status| status.remote_end < end) {
                             problems.push(format!("{}/{}: uploads are behind", partition.topic, partition.partition));

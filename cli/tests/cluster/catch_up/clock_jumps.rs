@@ -172,7 +172,7 @@ pub fn records_expire_by_age(cluster: &Cluster) {
 }
 
 pub fn a_deleted_topic_is_purged(cluster: &Cluster) {
-    let group = describe(cluster, TOPIC)["group_id"].as_u64().expect("a group").to_string();
+    let group = describe(cluster, TOPIC)["raft_group_id"].as_u64().expect("a group").to_string();
     let folder = |id| cluster.files().data(&format!("node-{id}")).join("partitions").join(&group);
     let folders = || [1, 2, 3].map(|id| folder(id).exists());
     assert_eq!(folders(), [true; 3]);

@@ -39,7 +39,7 @@ impl<'a> SmallTopic<'a> {
 
     /// Publishes five records. The first three get a segment each, and the last two fill the size limit.
     async fn fill(&mut self) {
-        let group = json(self.cluster, &format!("partition describe {}/0", self.name))["group_id"].to_string();
+        let group = json(self.cluster, &format!("partition describe {}/0", self.name))["raft_group_id"].to_string();
         let folders =
             [1, 2, 3].map(|id| self.cluster.files().data(&format!("node-{id}")).join("partitions").join(&group));
         let producer = self.client.producer(self.name).build().await.expect("a producer");

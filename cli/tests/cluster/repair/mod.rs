@@ -143,7 +143,7 @@ fn a_wiped_node_is_repaired_and_replicas_move_between_nodes() {
         assert!(replica_on(&now, "node-4").is_some(), "{now}");
         // The old node deletes the moved replica's data.
         let partitions = cluster.files().data(&leader).join("partitions");
-        let group = now["group_id"].to_string();
+        let group = now["raft_group_id"].to_string();
         until("its data to be gone", || (!partitions.join(&group).exists()).then_some(()));
     });
 

@@ -120,7 +120,8 @@ fn sample(method: &str, described: &v1::TopicDescription, task: u64) -> (Bytes, 
     }
     let name = || HIDDEN.to_owned();
     let (topic, group, user, role, node) = (name(), name(), name(), name(), "1".to_owned());
-    let partition = Some(v1::Partition { topic: name(), partition: 0, group_id: described.partition[0].group_id });
+    let partition =
+        Some(v1::Partition { topic: name(), partition: 0, raft_group_id: described.partition[0].raft_group_id });
     let (id, password) = (Bytes::from_static(b"0123456789abcdef"), "a long password".to_owned());
     let record = v1::Record { value: id.clone(), ..Default::default() };
     let payload =

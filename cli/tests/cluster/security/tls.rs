@@ -11,7 +11,7 @@ use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::measure::metrics::scrape_secure;
 use quorate_client::{Client, Credentials, Record, SecurityConfig};
 use quorate_proto::convert::PROTOCOL_VERSION;
-use quorate_proto::ids::{ClusterId, DiskId, GroupId, NodeId};
+use quorate_proto::ids::{ClusterId, DiskId, NodeId, RaftGroupId};
 use quorate_proto::internal::peer_client::PeerClient;
 use quorate_proto::internal::session_client::SessionClient;
 use quorate_proto::internal::{session_up, Envelope, ExitNoticeRequest, Frame, Hello, PeerHello, SessionUp};
@@ -279,7 +279,7 @@ async fn only_peers_speak_raft(secured: &Secured, ca: &Authority) {
 
     // Observer 2 greets under its own name, and then sends a heartbeat of term 1 from replica 1 to replica 3.
     let envelope = Envelope {
-        group_id: GroupId::DIRECTORY.get(),
+        raft_group_id: RaftGroupId::DIRECTORY.get(),
         from_replica: 1,
         to_replica: 3,
         from_incarnation: INCARNATION,

@@ -110,8 +110,8 @@ impl Context {
     }
 
     pub fn wire_partition(&self, partition: PartitionNo) -> Option<v1::Partition> {
-        let group_id = self.topic.partitions.get(&partition).map_or(0, |route| route.group.get());
-        Some(v1::Partition { topic: self.topic.name.to_string(), partition: partition.get(), group_id })
+        let raft_group_id = self.topic.partitions.get(&partition).map_or(0, |route| route.group.get());
+        Some(v1::Partition { topic: self.topic.name.to_string(), partition: partition.get(), raft_group_id })
     }
 
     pub fn refusal(&self, partition: PartitionNo, reason: Reason, what: impl Into<String>, action: &str) -> Refusal {

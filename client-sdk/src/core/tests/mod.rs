@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::batch::{BatchIdentity, BatchOptions, BatchView};
-use quorate_proto::ids::{GroupId, NodeId, PartitionNo, ProducerId, Term, TopicId};
+use quorate_proto::ids::{NodeId, PartitionNo, ProducerId, RaftGroupId, Term, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
@@ -29,7 +29,7 @@ fn ms(n: u64) -> Duration {
 
 fn routes(partitions: u32, leader: u64, epoch: u64) -> Arc<TopicRoutes> {
     let route = |n: u32| PartitionRoute {
-        group: GroupId(u64::from(n) + 2),
+        group: RaftGroupId(u64::from(n) + 2),
         leader: NodeId(leader).non_zero(),
         epoch: Term(epoch),
         handed_over: false,

@@ -402,7 +402,7 @@ impl Driver {
             partition: Some(v1::Partition {
                 topic: batch.topic.to_string(),
                 partition: batch.partition.get(),
-                group_id: batch.group.get(),
+                raft_group_id: batch.group.get(),
             }),
             deadline_ms: u32::try_from(batch.timeout.as_millis()).unwrap_or(u32::MAX).max(1),
             cluster_id: self.context.table().cluster.to_string(),

@@ -100,7 +100,7 @@ impl LeaderClient {
         v1::Partition {
             topic: self.topic.name.to_string(),
             partition: self.partition.get(),
-            group_id: self.tracker.route().group.get(),
+            raft_group_id: self.tracker.route().group.get(),
         }
     }
 

@@ -308,7 +308,7 @@ fn routes_snapshot(state: &Mutex<State>, version: u64) -> v1::Routes {
             partitions: vec![v1::PartitionRoute {
                 replica_nodes: Vec::new(),
                 partition: 0,
-                group_id: 2,
+                raft_group_id: 2,
                 leader_node: state.leader,
                 epoch: state.term,
                 handed_over: false,

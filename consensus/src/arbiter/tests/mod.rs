@@ -14,7 +14,7 @@ use crate::lease::LeaseTable;
 
 mod recovery;
 
-const GROUP: GroupId = GroupId(2);
+const GROUP: RaftGroupId = RaftGroupId(2);
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
 struct Fixture {

@@ -1,6 +1,6 @@
 //! The protobuf encoding of [`ScalingCommand`] and [`Scaling`].
 
-use quorate_proto::ids::{DiskId, GroupId, Incarnation, NodeId, ReplicaId, TaskId};
+use quorate_proto::ids::{DiskId, Incarnation, NodeId, RaftGroupId, ReplicaId, TaskId};
 use quorate_proto::internal as wire;
 use quorate_proto::internal::scaling_command::Kind;
 use quorate_proto::time::LogTime;
@@ -17,7 +17,7 @@ impl ScalingCommand {
             }),
             Self::Move { task, group, remove, node } => Kind::Move(wire::ScalingMove {
                 task: task.get(),
-                group_id: group.get(),
+                raft_group_id: group.get(),
                 remove: remove.get(),
                 node: node.get(),
             }),
@@ -34,7 +34,7 @@ impl ScalingCommand {
             }
             Kind::Move(raw) => Self::Move {
                 task: TaskId(raw.task),
-                group: GroupId(raw.group_id),
+                group: RaftGroupId(raw.raft_group_id),
                 remove: ReplicaId(raw.remove),
                 node: NodeId(raw.node),
             },

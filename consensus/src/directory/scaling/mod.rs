@@ -12,7 +12,7 @@ mod encoding;
 use std::collections::{BTreeSet, VecDeque};
 
 use quorate_proto::control::ChangePhase;
-use quorate_proto::ids::{DiskId, GroupId, Incarnation, NodeId, OperationId, ReplicaId, TaskId};
+use quorate_proto::ids::{DiskId, Incarnation, NodeId, OperationId, RaftGroupId, ReplicaId, TaskId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 
@@ -38,7 +38,7 @@ pub enum ScalingCommand {
         /// The running task.
         task: TaskId,
         /// The partition.
-        group: GroupId,
+        group: RaftGroupId,
         /// The replica to replace.
         remove: ReplicaId,
         /// The node of the new replica.
@@ -242,7 +242,7 @@ impl Directory {
     }
 
     fn cancel_scaling(&mut self, at: LogTime) -> Applied {
-        let moves: Vec<(GroupId, TaskId)> = self.running_moves().map(|task| (task.group, task.id)).collect();
+        let moves: Vec<(RaftGroupId, TaskId)> = self.running_moves().map(|task| (task.group, task.id)).collect();
         for (group, task) in moves {
             self.advance_change(group, task, ChangePhase::Cancel, "an operator cancelled its parent task".to_owned());
         }

@@ -4,7 +4,7 @@ use quorate_proto::control::ChangePhase;
 
 use super::*;
 
-const GROUP: GroupId = GroupId(2);
+const GROUP: RaftGroupId = RaftGroupId(2);
 
 fn fresh(node: u64, incarnation: u64, disk: u128) -> Hello {
     let mut hello = hello(node, incarnation);

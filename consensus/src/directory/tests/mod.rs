@@ -18,7 +18,7 @@ use super::*;
 
 impl Directory {
     /// Creates a topic whose only partition is `group`, for the tests of other modules.
-    pub(crate) fn apply_test_topic(&mut self, group: GroupId, _number: PartitionNo) {
+    pub(crate) fn apply_test_topic(&mut self, group: RaftGroupId, _number: PartitionNo) {
         let mut fixture = Fixture(std::mem::take(self));
         fixture.cluster();
         fixture.topic("default/t", 1);
@@ -98,9 +98,9 @@ impl Fixture {
 
     fn permit(&mut self, epoch: u64, candidate: u64) -> Vec<Permit> {
         let incarnation = self.0.nodes()[&NodeId(candidate)].incarnation();
-        let replica = self.0.partition(GroupId(2)).and_then(|p| p.replica_on(NodeId(candidate))).expect("member");
+        let replica = self.0.partition(RaftGroupId(2)).and_then(|p| p.replica_on(NodeId(candidate))).expect("member");
         let permit = Permit {
-            group: GroupId(2),
+            group: RaftGroupId(2),
             epoch: PermitEpoch(epoch),
             candidate: replica,
             candidate_incarnation: incarnation,
@@ -119,7 +119,7 @@ impl Fixture {
     }
 
     fn replica(&self, node: u64) -> ReplicaId {
-        self.0.partition(GroupId(2)).and_then(|p| p.replica_on(NodeId(node))).expect("member")
+        self.0.partition(RaftGroupId(2)).and_then(|p| p.replica_on(NodeId(node))).expect("member")
     }
 
     fn lease(&mut self, node: u64, term: u64, epoch: u64) -> Applied {
@@ -129,12 +129,12 @@ impl Fixture {
             epoch: PermitEpoch(epoch),
             incarnation: self.0.nodes()[&NodeId(node)].incarnation(),
         };
-        self.apply(CommandKind::GrantLease { group: GroupId(2), lease }).result.expect("never refused")
+        self.apply(CommandKind::GrantLease { group: RaftGroupId(2), lease }).result.expect("never refused")
     }
 
     fn release(&mut self, node: u64, term: u64) {
         let replica = self.replica(node);
-        let kind = CommandKind::Release { group: GroupId(2), replica, term: Term(term), fenced: false };
+        let kind = CommandKind::Release { group: RaftGroupId(2), replica, term: Term(term), fenced: false };
         self.apply(kind).result.expect("taken");
     }
 
@@ -234,7 +234,7 @@ fn a_release_closes_the_permit_that_won_its_term() {
     fixture.permit(1, 1);
     assert!(matches!(fixture.lease(1, 4, 1), Applied::LeaseGranted(_)));
     fixture.release(1, 4);
-    assert_eq!(fixture.0.leader_of(GroupId(2)), None);
+    assert_eq!(fixture.0.leader_of(RaftGroupId(2)), None);
     let next = fixture.permit(2, 2);
     assert!(next[0].predecessors_ended);
     assert_eq!(next[0].evidence, vec![LeadershipEnd::Released { replica: fixture.replica(1), term: Term(4) }]);
@@ -338,7 +338,7 @@ fn the_newest_failovers_are_retained_without_duplicates() {
     let mut fixture = Fixture::new();
     fixture.cluster();
     for term in 0..(kept as u64 + 10) {
-        let failover = Failover { group_id: 2, new_term: term, ..Failover::default() };
+        let failover = Failover { raft_group_id: 2, new_term: term, ..Failover::default() };
         fixture.apply(CommandKind::Failover(Box::new(failover.clone())));
         let again = fixture.apply(CommandKind::Failover(Box::new(failover)));
         assert_eq!(again.result, Ok(Applied::Unchanged));

@@ -27,7 +27,7 @@ impl Fixture {
         self.0.topic_by_name(name).expect("a topic").id
     }
 
-    fn hosted_by(&self, node: u64) -> Vec<(GroupId, bool)> {
+    fn hosted_by(&self, node: u64) -> Vec<(RaftGroupId, bool)> {
         self.0.assignments_for(NodeId(node)).replicas.iter().map(|a| (a.group, a.deleted)).collect()
     }
 
@@ -104,17 +104,21 @@ fn a_deleted_topic_frees_its_name_keeps_its_replicas_and_is_restorable() {
     let (mut fixture, old) = with_topic();
     fixture.delete(old);
     assert!(fixture.0.topic_by_name("default/t").is_none() && fixture.0.topics().next().is_none());
-    assert_eq!(fixture.hosted_by(1), [(GroupId(2), true)]);
-    assert!(fixture.0.is_deleted(GroupId(2)));
+    assert_eq!(fixture.hosted_by(1), [(RaftGroupId(2), true)]);
+    assert!(fixture.0.is_deleted(RaftGroupId(2)));
     fixture.topic("default/t", 1).result.expect("the name is free");
     let new = fixture.id("default/t");
-    assert_eq!(fixture.hosted_by(1), [(GroupId(2), true), (GroupId(3), false)], "the new topic has a new group ID");
+    assert_eq!(
+        fixture.hosted_by(1),
+        [(RaftGroupId(2), true), (RaftGroupId(3), false)],
+        "the new topic has a new group ID"
+    );
     assert_eq!(fixture.restore(old).expect_err("the name is taken").reason, Reason::AlreadyExists);
     fixture.delete(new);
     assert_eq!(fixture.0.deleted_topic_by_name("default/t", None).expect_err("two").reason, Reason::InvalidArgument);
     assert_eq!(fixture.0.deleted_topic_by_name("default/t", Some(old)).expect("named").id, old);
     fixture.restore(old).expect("restored");
-    assert_eq!(fixture.hosted_by(1), [(GroupId(2), false), (GroupId(3), true)]);
+    assert_eq!(fixture.hosted_by(1), [(RaftGroupId(2), false), (RaftGroupId(3), true)]);
     assert_eq!(fixture.id("default/t"), old);
     assert_eq!(fixture.round_trip(), fixture.0);
 }
@@ -129,7 +133,7 @@ fn a_topic_is_purged_after_its_grace_period_and_its_replicas_retired() {
     let replica = fixture.replica(2);
     fixture.apply_topic_command(TopicCommand::AdvanceGracePeriod { topic, elapsed: HOUR }).expect("aged");
     let assignments = fixture.0.assignments_for(NodeId(2));
-    assert_eq!((assignments.replicas.len(), assignments.retired), (0, vec![(GroupId(2), replica)]));
+    assert_eq!((assignments.replicas.len(), assignments.retired), (0, vec![(RaftGroupId(2), replica)]));
     assert!(fixture.0.partitions().is_empty());
     assert_eq!(fixture.restore(topic).expect_err("too late").reason, Reason::UnknownTopic);
     assert_eq!(fixture.round_trip(), fixture.0);

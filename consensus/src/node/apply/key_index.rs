@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 
 use crate::node::context::Context;
 use crate::node::effect::{KeyLookupId, NodeEffect};
@@ -26,7 +26,7 @@ impl KeyIndexClient {
     /// Requests the keys at `locations`. Returns the ID that the answer will carry.
     pub(crate) fn look_up(
         &mut self,
-        group: GroupId,
+        group: RaftGroupId,
         locations: Vec<KeyLocation>,
         ctx: &mut Context<'_>,
     ) -> KeyLookupId {

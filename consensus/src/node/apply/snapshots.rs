@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_proto::ids::{GroupId, LogIndex, ReplicaId, Term};
+use quorate_proto::ids::{LogIndex, RaftGroupId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 
 use crate::node::apply::checkpoints::Checkpoints;
@@ -74,7 +74,14 @@ impl Snapshots {
     }
 
     /// Asks storage to replace the group's files with a received snapshot.
-    pub(crate) fn install(&mut self, group: GroupId, index: LogIndex, term: Term, data: Bytes, ctx: &mut Context<'_>) {
+    pub(crate) fn install(
+        &mut self,
+        group: RaftGroupId,
+        index: LogIndex,
+        term: Term,
+        data: Bytes,
+        ctx: &mut Context<'_>,
+    ) {
         self.installing = true;
         ctx.out.push(NodeEffect::InstallSnapshot { group, index, term, data });
     }

@@ -1,7 +1,7 @@
 //! Starts, quarantines and stops replicas, as the disk and the directory require. `hosting` decides which.
 
 use quorate_proto::control::{Assignment, Assignments};
-use quorate_proto::ids::{GroupId, ReplicaId};
+use quorate_proto::ids::{RaftGroupId, ReplicaId};
 use quorate_proto::time::BootTime;
 
 use super::NodeCore;
@@ -38,7 +38,7 @@ impl<P: Policy> NodeCore<P> {
     }
 
     /// Registers a replica whose data was found at start next to its successor's. Call it before the first event.
-    pub fn retain_data(&mut self, group: GroupId, replica: ReplicaId) {
+    pub fn retain_data(&mut self, group: RaftGroupId, replica: ReplicaId) {
         self.replicas.retain_data(group, replica);
     }
 
@@ -102,7 +102,7 @@ impl<P: Policy> NodeCore<P> {
     }
 
     /// Stops hosting a replica, after it has stepped down and answered all requests. Its data stays on disk.
-    fn stop(&mut self, group: GroupId, now: BootTime, out: &mut Vec<NodeEffect>) {
+    fn stop(&mut self, group: RaftGroupId, now: BootTime, out: &mut Vec<NodeEffect>) {
         self.dispatch(group, now, out, |p, ctx| p.stop("replaced", ctx));
         if let Some(Hosted::Live(partition)) = self.replicas.remove(group) {
             self.unschedule(group);
@@ -111,7 +111,7 @@ impl<P: Policy> NodeCore<P> {
         out.push(NodeEffect::ServeUntil { group, until: BootTime::ZERO });
     }
 
-    pub(super) fn unschedule(&mut self, group: GroupId) {
+    pub(super) fn unschedule(&mut self, group: RaftGroupId) {
         self.scheduler.remove(group);
         self.wal_window.remove(group);
     }

@@ -10,7 +10,7 @@ mod queries;
 use std::time::Duration;
 
 use quorate_proto::control::{Heartbeat, SessionUp};
-use quorate_proto::ids::{GroupId, Ticket};
+use quorate_proto::ids::{RaftGroupId, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 
@@ -260,7 +260,7 @@ impl<P: Policy> NodeCore<P> {
     }
 
     /// Sets the snapshots being received, each with the bytes received so far. The next heartbeat reports them.
-    pub fn set_incoming_snapshots(&mut self, snapshots: Vec<(GroupId, u64)>) {
+    pub fn set_incoming_snapshots(&mut self, snapshots: Vec<(RaftGroupId, u64)>) {
         self.sessions.set_incoming_snapshots(snapshots);
     }
 
@@ -268,7 +268,7 @@ impl<P: Policy> NodeCore<P> {
     /// Returns `None` if the partition is not live here.
     fn try_dispatch<T>(
         &mut self,
-        group: GroupId,
+        group: RaftGroupId,
         now: BootTime,
         out: &mut Vec<NodeEffect>,
         handle: impl FnOnce(&mut PartitionReplica<P>, &mut Context<'_>) -> T,
@@ -322,7 +322,7 @@ impl<P: Policy> NodeCore<P> {
     /// Passes an event to a partition, or drops it if the partition is not live here.
     pub(super) fn dispatch(
         &mut self,
-        group: GroupId,
+        group: RaftGroupId,
         now: BootTime,
         out: &mut Vec<NodeEffect>,
         handle: impl FnOnce(&mut PartitionReplica<P>, &mut Context<'_>),
@@ -344,7 +344,7 @@ impl<P: Policy> NodeCore<P> {
     /// Passes a client's request to a partition, or refuses it if the partition is not live here.
     fn request(
         &mut self,
-        group: GroupId,
+        group: RaftGroupId,
         now: BootTime,
         out: &mut Vec<NodeEffect>,
         handle: impl FnOnce(&mut PartitionReplica<P>, &mut Context<'_>),
@@ -353,7 +353,7 @@ impl<P: Policy> NodeCore<P> {
             .ok_or_else(|| self.replicas.unavailable(group, self.config.hello.node))
     }
 
-    fn read(&mut self, group: GroupId, ticket: Ticket, query: Query, now: BootTime, out: &mut Vec<NodeEffect>) {
+    fn read(&mut self, group: RaftGroupId, ticket: Ticket, query: Query, now: BootTime, out: &mut Vec<NodeEffect>) {
         if let Err(refusal) = self.request(group, now, out, |p, ctx| p.read(ticket, query.clone(), ctx)) {
             out.push(query.refused(ticket, refusal));
         }
@@ -379,7 +379,7 @@ impl<P: Policy> NodeCore<P> {
         self.scheduler.finish_tick(now, self.config.timing.tick);
     }
 
-    fn tick_partition(&mut self, group: GroupId, now: BootTime, out: &mut Vec<NodeEffect>) {
+    fn tick_partition(&mut self, group: RaftGroupId, now: BootTime, out: &mut Vec<NodeEffect>) {
         let Some(partition) = self.replicas.live_mut(group) else { return self.unschedule(group) };
         // A clock jump needs a full tick, so that leaders record it in their logs at once (W5).
         if !self.cluster_time.has_jumped() && partition.tick_quiescent(now, out) {
@@ -443,7 +443,7 @@ impl<P: Policy> NodeCore<P> {
         Allowance::new(&self.config.limits, self.load.usage(), self.replicas.share_count())
     }
 
-    fn request_leases(&mut self, groups: &[GroupId], now: BootTime, out: &mut Vec<NodeEffect>) {
+    fn request_leases(&mut self, groups: &[RaftGroupId], now: BootTime, out: &mut Vec<NodeEffect>) {
         let request = self.leases.next_request(groups, &self.replicas, &mut self.wal, &self.config.timing, now, out);
         let Some(request) = request else { return };
         for item in &request.items {

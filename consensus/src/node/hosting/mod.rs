@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_proto::control::{Assignment, ChangePhase, ReplicaReport, Role};
-use quorate_proto::ids::{ConfigVersion, GroupId, NodeId, PersistId, ReplicaId};
+use quorate_proto::ids::{ConfigVersion, NodeId, PersistId, RaftGroupId, ReplicaId};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 
@@ -117,9 +117,9 @@ pub(crate) enum StartPlan {
 /// All replicas of the node, by group.
 #[derive(Debug)]
 pub(crate) struct HostedReplicas<P: Policy> {
-    replicas: BTreeMap<GroupId, Hosted<P>>,
+    replicas: BTreeMap<RaftGroupId, Hosted<P>>,
     /// Replicas whose data stays on disk until their successor on this node is promoted (M1).
-    retained: BTreeSet<(GroupId, ReplicaId)>,
+    retained: BTreeSet<(RaftGroupId, ReplicaId)>,
     /// The number of replicas opened since the process started.
     opened: u64,
     assignments_seen: u64,
@@ -138,24 +138,24 @@ impl<P: Policy> HostedReplicas<P> {
         self.replicas.len().max(1)
     }
 
-    pub(crate) fn get(&self, group: GroupId) -> Option<&Hosted<P>> {
+    pub(crate) fn get(&self, group: RaftGroupId) -> Option<&Hosted<P>> {
         self.replicas.get(&group)
     }
 
-    pub(crate) fn get_mut(&mut self, group: GroupId) -> Option<&mut Hosted<P>> {
+    pub(crate) fn get_mut(&mut self, group: RaftGroupId) -> Option<&mut Hosted<P>> {
         self.replicas.get_mut(&group)
     }
 
-    pub(crate) fn live(&self, group: GroupId) -> Option<&PartitionReplica<P>> {
+    pub(crate) fn live(&self, group: RaftGroupId) -> Option<&PartitionReplica<P>> {
         self.get(group)?.live()
     }
 
-    pub(crate) fn live_mut(&mut self, group: GroupId) -> Option<&mut PartitionReplica<P>> {
+    pub(crate) fn live_mut(&mut self, group: RaftGroupId) -> Option<&mut PartitionReplica<P>> {
         self.get_mut(group)?.live_mut()
     }
 
     /// All groups, including the quarantined ones.
-    pub(crate) fn groups(&self) -> impl ExactSizeIterator<Item = GroupId> + '_ {
+    pub(crate) fn groups(&self) -> impl ExactSizeIterator<Item = RaftGroupId> + '_ {
         self.replicas.keys().copied()
     }
 
@@ -168,7 +168,7 @@ impl<P: Policy> HostedReplicas<P> {
     }
 
     /// The refusal for a request to a group that is not live here.
-    pub(crate) fn unavailable(&self, group: GroupId, node: NodeId) -> Refusal {
+    pub(crate) fn unavailable(&self, group: RaftGroupId, node: NodeId) -> Refusal {
         match self.get(group) {
             Some(Hosted::Quarantined { assignment, reason }) => refuse::quarantined(assignment, reason),
             _ => refuse::not_hosted(group, node),
@@ -270,15 +270,15 @@ impl<P: Policy> HostedReplicas<P> {
         self.replicas.insert(group, Hosted::Quarantined { assignment: Box::new(assignment), reason });
     }
 
-    pub(crate) fn remove(&mut self, group: GroupId) -> Option<Hosted<P>> {
+    pub(crate) fn remove(&mut self, group: RaftGroupId) -> Option<Hosted<P>> {
         self.replicas.remove(&group)
     }
 
-    pub(crate) fn retain_data(&mut self, group: GroupId, replica: ReplicaId) {
+    pub(crate) fn retain_data(&mut self, group: RaftGroupId, replica: ReplicaId) {
         self.retained.insert((group, replica));
     }
 
-    pub(crate) fn delete_data(&mut self, group: GroupId, replica: ReplicaId, out: &mut Vec<NodeEffect>) {
+    pub(crate) fn delete_data(&mut self, group: RaftGroupId, replica: ReplicaId, out: &mut Vec<NodeEffect>) {
         self.retained.remove(&(group, replica));
         out.push(NodeEffect::Retire { group, replica });
     }

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 use quorate_proto::time::BootTime;
 
 /// The interval between two rounds of requests.
@@ -43,16 +43,16 @@ impl KeyCapacity {
         &mut self,
         keys: u64,
         max: u64,
-        windows: impl Iterator<Item = (GroupId, KeyWindowSize)>,
+        windows: impl Iterator<Item = (RaftGroupId, KeyWindowSize)>,
         now: BootTime,
-    ) -> Vec<(GroupId, u32)> {
+    ) -> Vec<(RaftGroupId, u32)> {
         if keys <= max || now.since(self.last_shrink_request) < INTERVAL {
             return Vec::new();
         }
         self.last_shrink_request = now;
         let windows: Vec<_> = windows.collect();
         let length = fair_length(windows.iter().map(|(_, window)| *window), max - max / SLACK).max(1);
-        let is_worthwhile = |(_, window): &(GroupId, KeyWindowSize)| {
+        let is_worthwhile = |(_, window): &(RaftGroupId, KeyWindowSize)| {
             let limit = window.limit_for(length);
             window.keys > limit + limit / (2 * SLACK)
         };

@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 
 use crate::node::config::NodeLimits;
 use crate::node::limits::load::Usage;
@@ -46,19 +46,19 @@ impl Allowance {
 
 /// The partitions that wait for the window, each at most once.
 #[derive(Debug, Default)]
-pub(crate) struct WalWindowQueue(VecDeque<GroupId>);
+pub(crate) struct WalWindowQueue(VecDeque<RaftGroupId>);
 
 impl WalWindowQueue {
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(crate) fn push(&mut self, group: GroupId) {
+    pub(crate) fn push(&mut self, group: RaftGroupId) {
         self.0.push_back(group);
     }
 
     /// Takes the first partition, unless the window is full.
-    pub(crate) fn pop(&mut self, allowance: Allowance) -> Option<GroupId> {
+    pub(crate) fn pop(&mut self, allowance: Allowance) -> Option<RaftGroupId> {
         (allowance.free > 0).then(|| self.0.pop_front())?
     }
 
@@ -67,7 +67,7 @@ impl WalWindowQueue {
         Allowance { free: if self.0.is_empty() { allowance.free } else { 0 }, ..allowance }
     }
 
-    pub(crate) fn remove(&mut self, group: GroupId) {
+    pub(crate) fn remove(&mut self, group: RaftGroupId) {
         self.0.retain(|queued| *queued != group);
     }
 }

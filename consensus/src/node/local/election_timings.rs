@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_proto::control::{FailoverTimings, LastServed};
-use quorate_proto::ids::{GroupId, LogIndex, PermitEpoch, Term};
+use quorate_proto::ids::{LogIndex, PermitEpoch, RaftGroupId, Term};
 use quorate_proto::time::BootTime;
 
 /// A waiting client retries as soon as it learns of the new leader. A publish that arrives more than this long after
@@ -155,7 +155,7 @@ impl ElectionTimings {
     }
 
     /// A publish was acknowledged. The first one after an election completes the timings.
-    pub(crate) fn on_acknowledged(&mut self, group: GroupId, now: BootTime) -> Option<FailoverTimings> {
+    pub(crate) fn on_acknowledged(&mut self, group: RaftGroupId, now: BootTime) -> Option<FailoverTimings> {
         let election = self.election.take()?;
         let ready = election.noop.max(election.lease).unwrap_or(election.elected);
         let limit = if election.planned { IDLE_AFTER_HANDOFF } else { IDLE_AFTER };
@@ -166,7 +166,7 @@ impl ElectionTimings {
 
     /// Completes the timings if the leader can serve and no client was waiting for it. The first acknowledgement then
     /// counts as immediate.
-    pub(crate) fn finish_if_idle(&mut self, group: GroupId, now: BootTime) -> Option<FailoverTimings> {
+    pub(crate) fn finish_if_idle(&mut self, group: RaftGroupId, now: BootTime) -> Option<FailoverTimings> {
         let election = self.election.as_ref().filter(|election| election.first_publish.is_none())?;
         let ready = election.noop?.max(election.lease?);
         if now.since(ready) <= IDLE_AFTER {
@@ -184,7 +184,7 @@ impl ElectionTimings {
 }
 
 impl Election {
-    fn report(&self, group: GroupId, first_ack: Duration) -> FailoverTimings {
+    fn report(&self, group: RaftGroupId, first_ack: Duration) -> FailoverTimings {
         let since = |at: Option<BootTime>| at.map_or(Duration::ZERO, |at| at.since(self.permitted));
         FailoverTimings {
             group,
@@ -216,13 +216,13 @@ mod tests {
         timings.on_elected(Term(7), PermitEpoch(3), true, BootTime(12 * MS));
         timings.on_noop_applied(Term(7), BootTime(15 * MS));
         timings.on_lease(Term(7), BootTime(16 * MS));
-        let report = timings.on_acknowledged(GroupId(2), BootTime(20 * MS)).expect("the election is complete");
+        let report = timings.on_acknowledged(RaftGroupId(2), BootTime(20 * MS)).expect("the election is complete");
         assert_eq!(report.elected, Duration::from_millis(2));
         assert_eq!(report.noop_committed, Duration::from_millis(5));
         assert_eq!(report.lease, Duration::from_millis(6));
         assert_eq!(report.first_ack, Duration::from_millis(10));
         assert_eq!(report.last_served, Some(LastServed { last_us: -6_000, waited: true }));
-        assert_eq!(timings.on_acknowledged(GroupId(2), BootTime(21 * MS)), None);
+        assert_eq!(timings.on_acknowledged(RaftGroupId(2), BootTime(21 * MS)), None);
     }
 
     #[test]
@@ -230,7 +230,8 @@ mod tests {
         let mut timings = ElectionTimings::default();
         let report = |timings: &mut ElectionTimings| {
             timings.on_elected(Term(7), PermitEpoch(3), false, BootTime(900 * MS));
-            let served = timings.on_acknowledged(GroupId(2), BootTime(901 * MS)).and_then(|report| report.last_served);
+            let served =
+                timings.on_acknowledged(RaftGroupId(2), BootTime(901 * MS)).and_then(|report| report.last_served);
             served.map(|served| served.last_us / 1_000 + 900)
         };
         timings.on_flushed(LogIndex(5), BootTime(10 * MS));
@@ -256,7 +257,7 @@ mod tests {
             timings.on_lease(Term(7), BootTime(16 * MS));
             timings.on_publish_admitted(BootTime(asked * MS));
             timings.on_publish_admitted(BootTime((asked + 1) * MS));
-            timings.on_acknowledged(GroupId(2), BootTime((asked + 2) * MS)).expect("complete").first_ack.as_millis()
+            timings.on_acknowledged(RaftGroupId(2), BootTime((asked + 2) * MS)).expect("complete").first_ack.as_millis()
         };
         assert_eq!(took(false, 500), 492, "the client retried late");
         assert_eq!(took(false, 6_000), 8, "the time until serving plus the publish latency");
@@ -270,12 +271,12 @@ mod tests {
         timings.on_permit(PermitEpoch(3), false, BootTime(10 * MS));
         timings.on_elected(Term(7), PermitEpoch(3), false, BootTime(12 * MS));
         timings.on_noop_applied(Term(7), BootTime(15 * MS));
-        assert_eq!(timings.finish_if_idle(GroupId(2), BootTime(9_000 * MS)), None, "it has no lease");
+        assert_eq!(timings.finish_if_idle(RaftGroupId(2), BootTime(9_000 * MS)), None, "it has no lease");
         timings.on_lease(Term(7), BootTime(16 * MS));
-        assert_eq!(timings.finish_if_idle(GroupId(2), BootTime(1_016 * MS)), None, "a client may still retry");
-        let report = timings.finish_if_idle(GroupId(2), BootTime(1_017 * MS)).expect("complete");
+        assert_eq!(timings.finish_if_idle(RaftGroupId(2), BootTime(1_016 * MS)), None, "a client may still retry");
+        let report = timings.finish_if_idle(RaftGroupId(2), BootTime(1_017 * MS)).expect("complete");
         assert_eq!([report.elected, report.lease, report.first_ack].map(|phase| phase.as_millis()), [2, 6, 6]);
-        assert_eq!(timings.on_acknowledged(GroupId(2), BootTime(2_000 * MS)), None, "reported only once");
+        assert_eq!(timings.on_acknowledged(RaftGroupId(2), BootTime(2_000 * MS)), None, "reported only once");
     }
 
     #[test]
@@ -284,7 +285,7 @@ mod tests {
             let mut timings = ElectionTimings::default();
             timings.on_elected(Term(7), PermitEpoch(3), false, BootTime(20_000 * MS));
             timings.date_outage(BootTime(created * MS), BootTime(10_000 * MS));
-            timings.on_acknowledged(GroupId(2), BootTime(20_001 * MS)).and_then(|timings| timings.last_served)
+            timings.on_acknowledged(RaftGroupId(2), BootTime(20_001 * MS)).and_then(|timings| timings.last_served)
         };
         assert_eq!(served(10_002), Some(LastServed { last_us: -10_000_000, waited: true }));
         assert_eq!([served(19_000), served(1_000)], [None, None], "an idle partition, or a wrong clock");
@@ -297,7 +298,7 @@ mod tests {
         assert!(timings.awaits_reconnects(BootTime(22_400 * MS)) && !timings.awaits_reconnects(BootTime(24_000 * MS)));
         timings.on_publish_admitted(BootTime(22_400 * MS));
         timings.date_outage(BootTime(18_000 * MS), BootTime(18_000 * MS));
-        let report = timings.on_acknowledged(GroupId(2), BootTime(22_405 * MS)).expect("complete");
+        let report = timings.on_acknowledged(RaftGroupId(2), BootTime(22_405 * MS)).expect("complete");
         assert_eq!(report.first_ack, Duration::from_millis(2_405));
     }
 
@@ -306,6 +307,6 @@ mod tests {
         let mut timings = ElectionTimings::default();
         timings.on_elected(Term(7), PermitEpoch(3), true, BootTime(12 * MS));
         timings.on_step_down();
-        assert_eq!(timings.on_acknowledged(GroupId(2), BootTime(20 * MS)), None);
+        assert_eq!(timings.on_acknowledged(RaftGroupId(2), BootTime(20 * MS)), None);
     }
 }

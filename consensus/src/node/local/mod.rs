@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use quorate_proto::control::{Assignment, DiskSpace, LeaseItem, LeaseVerdict, Role, SessionUp};
 use quorate_proto::entry::EntryTime;
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, PersistId, ReplicaId, Term};
+use quorate_proto::ids::{LogIndex, NodeId, PersistId, RaftGroupId, ReplicaId, Term};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 use raft::eraftpb::{Message, MessageType};
@@ -140,7 +140,7 @@ impl<P: Policy> LocalReplica<P> {
         &self.assignment
     }
 
-    pub(crate) fn group(&self) -> GroupId {
+    pub(crate) fn group(&self) -> RaftGroupId {
         self.assignment.group
     }
 

@@ -1,6 +1,6 @@
 //! The calls of the `Offsets` service, as the core takes and answers them.
 
-use quorate_proto::ids::{GroupId, Offset, Term, Ticket};
+use quorate_proto::ids::{Offset, RaftGroupId, Term, Ticket};
 use quorate_proto::v1;
 
 /// A request about consumer groups. It gets exactly one `NodeEffect::OffsetsAnswer`, which carries `ticket`.
@@ -9,7 +9,7 @@ pub struct OffsetsRequest {
     /// Identifies the answer; unique within the process.
     pub ticket: Ticket,
     /// The partition's Raft group.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The sender's principal.
     pub principal: String,
     /// The call.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_proto::batch::BatchHeader;
 use quorate_proto::control::{OverloadLevel, SessionUp};
 use quorate_proto::entry::BatchMeta;
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{LogIndex, NodeId, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::Receipt;
@@ -183,7 +183,7 @@ impl Publisher {
     }
 
     /// Removes the publishes that are not proposed yet, to forward them to the next leader (H1).
-    pub(crate) fn take_queued(&mut self, group: GroupId) -> impl Iterator<Item = Publish> {
+    pub(crate) fn take_queued(&mut self, group: RaftGroupId) -> impl Iterator<Item = Publish> {
         self.pipeline.take_queued().into_iter().map(move |request| to_publish(request, group))
     }
 
@@ -285,7 +285,7 @@ fn to_request(publish: Publish, header: BatchHeader, received: LogTime, leader: 
     Request { ticket, header, meta, batch }
 }
 
-fn to_publish(request: Request, group: GroupId) -> Publish {
+fn to_publish(request: Request, group: RaftGroupId) -> Publish {
     let Request { ticket, batch, meta: BatchMeta { principal, client_id, connection, operation, .. }, .. } = request;
     // It was admitted in time, so it has no deadline any more.
     Publish { ticket, group, batch, principal, client_id, connection, operation, deadline: BootTime::ZERO }

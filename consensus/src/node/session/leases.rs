@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_proto::control::{LeaseItem, LeaseRequest};
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 use quorate_proto::time::BootTime;
 
 use crate::node::effect::NodeEffect;
@@ -16,7 +16,7 @@ use crate::timing::Timing;
 #[derive(Debug, Default)]
 pub(crate) struct LeaseRequester {
     /// Partitions whose request waits for proof that the WAL can be written (L4).
-    awaiting_proof: BTreeSet<GroupId>,
+    awaiting_proof: BTreeSet<RaftGroupId>,
     /// When all partitions were last scanned for early renewals.
     last_scan: BootTime,
 }
@@ -25,7 +25,7 @@ impl LeaseRequester {
     /// One request for all leases that are due among `groups`. Without a recent flush, this writes a canary instead.
     pub(crate) fn next_request<P: Policy>(
         &mut self,
-        groups: &[GroupId],
+        groups: &[RaftGroupId],
         replicas: &HostedReplicas<P>,
         wal: &mut WalHealth,
         timing: &Timing,
@@ -60,7 +60,7 @@ impl LeaseRequester {
     }
 
     /// The canary is flushed. Returns the partitions that can request their leases now.
-    pub(crate) fn on_write_proof(&mut self) -> BTreeSet<GroupId> {
+    pub(crate) fn on_write_proof(&mut self) -> BTreeSet<RaftGroupId> {
         std::mem::take(&mut self.awaiting_proof)
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::control::{Assignments, Heartbeat, Hello, ReplicaReport, SessionUp};
 use quorate_proto::entry::FIRST_LEVEL;
-use quorate_proto::ids::{DirectoryVersion, FeatureLevel, GroupId, NodeId};
+use quorate_proto::ids::{DirectoryVersion, FeatureLevel, NodeId, RaftGroupId};
 use quorate_proto::time::BootTime;
 
 use crate::node::effect::{NodeEffect, ObserverTarget};
@@ -38,7 +38,7 @@ pub(crate) struct ObserverSessions {
     /// The cluster's finalized feature level, as far as this node knows.
     feature_level: FeatureLevel,
     /// The snapshots being received, each with the bytes received so far.
-    incoming_snapshots: Vec<(GroupId, u64)>,
+    incoming_snapshots: Vec<(RaftGroupId, u64)>,
     /// Free space on the disk that holds records and keys.
     free_bytes: u64,
     /// The node wants its leaders moved elsewhere (H2).
@@ -74,7 +74,7 @@ impl ObserverSessions {
         self.draining = true;
     }
 
-    pub(crate) fn set_incoming_snapshots(&mut self, snapshots: Vec<(GroupId, u64)>) {
+    pub(crate) fn set_incoming_snapshots(&mut self, snapshots: Vec<(RaftGroupId, u64)>) {
         self.incoming_snapshots = snapshots;
     }
 
@@ -170,7 +170,7 @@ impl ObserverSessions {
     pub(crate) fn send_changes<P: Policy>(
         &mut self,
         health: Heartbeat,
-        groups: &[GroupId],
+        groups: &[RaftGroupId],
         replicas: &mut HostedReplicas<P>,
         last_heard: &BTreeMap<NodeId, BootTime>,
         out: &mut Vec<NodeEffect>,

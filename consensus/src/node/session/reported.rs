@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_proto::control::ReplicaReport;
-use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::ids::{NodeId, RaftGroupId};
 use quorate_proto::time::BootTime;
 
 const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -18,7 +18,7 @@ const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// The reports that were sent last.
 #[derive(Debug, Default)]
 pub(super) struct ReportedState {
-    replicas: BTreeMap<GroupId, SentReport>,
+    replicas: BTreeMap<RaftGroupId, SentReport>,
     /// Observers that have not acknowledged a full report, each with the first one sent in its session.
     unsynced: BTreeMap<NodeId, Option<u64>>,
     next_full_report: BootTime,
@@ -51,7 +51,12 @@ impl ReportedState {
     }
 
     /// Whether heartbeat `seq` must report every replica.
-    pub(super) fn needs_full_report(&mut self, seq: u64, now: BootTime, is_hosted: impl Fn(GroupId) -> bool) -> bool {
+    pub(super) fn needs_full_report(
+        &mut self,
+        seq: u64,
+        now: BootTime,
+        is_hosted: impl Fn(RaftGroupId) -> bool,
+    ) -> bool {
         let before = self.replicas.len();
         self.replicas.retain(|group, _| is_hosted(*group));
         let is_full = now >= self.next_full_report || !self.unsynced.is_empty() || self.replicas.len() < before;
@@ -98,7 +103,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     fn report(group: u64, lease_remaining: Duration) -> ReplicaReport {
-        ReplicaReport { group: GroupId(group), lease_remaining, ..ReplicaReport::default() }
+        ReplicaReport { group: RaftGroupId(group), lease_remaining, ..ReplicaReport::default() }
     }
 
     /// An observer that accepts deltas has acknowledged a full report.
@@ -158,12 +163,12 @@ mod tests {
     /// A node whose replicas are added, changed and removed at random.
     #[derive(Default)]
     struct Node {
-        replicas: BTreeMap<GroupId, (ReplicaReport, BootTime)>,
+        replicas: BTreeMap<RaftGroupId, (ReplicaReport, BootTime)>,
     }
 
     impl Node {
-        fn change(&mut self, rng: &mut SplitMix, now: BootTime) -> GroupId {
-            let group = GroupId(rng.within(1, 6));
+        fn change(&mut self, rng: &mut SplitMix, now: BootTime) -> RaftGroupId {
+            let group = RaftGroupId(rng.within(1, 6));
             let (report, lease) = self.replicas.entry(group).or_insert((report(group.0, Duration::ZERO), now));
             match rng.within(0, 4) {
                 0 => report.last_index = LogIndex(report.last_index.0 + 1),
@@ -219,7 +224,7 @@ mod tests {
                     assert_eq!(changed, delta_view.on_heartbeat(NodeId(1), delta, at), "seed {seed}, heartbeat {seq}");
                 }
                 assert_eq!(known(&full_view), known(&delta_view), "seed {seed}, heartbeat {seq}");
-                let served = |view: &ClusterView| (1..=6).map(|g| view.last_served(GroupId(g))).collect::<Vec<_>>();
+                let served = |view: &ClusterView| (1..=6).map(|g| view.last_served(RaftGroupId(g))).collect::<Vec<_>>();
                 assert_eq!(served(&full_view), served(&delta_view), "seed {seed}, heartbeat {seq}");
             }
         }

@@ -1,7 +1,7 @@
 //! Decides which of a node's shards get an event.
 
 use quorate_proto::control::{Assignments, LeaseResponse, SessionDown, Shard};
-use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::ids::{NodeId, RaftGroupId};
 
 use crate::node::event::NodeEvent;
 
@@ -107,6 +107,6 @@ fn session_part(observer: NodeId, message: &SessionDown, shard: Shard) -> Option
     Some(NodeEvent::Session { observer, message: Box::new(part) })
 }
 
-fn owned<T: Clone>(items: &[T], shard: Shard, group: impl Fn(&T) -> GroupId) -> Vec<T> {
+fn owned<T: Clone>(items: &[T], shard: Shard, group: impl Fn(&T) -> RaftGroupId) -> Vec<T> {
     items.iter().filter(|item| shard.owns(group(item))).cloned().collect()
 }

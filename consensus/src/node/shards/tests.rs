@@ -1,7 +1,7 @@
 //! The routing of events, and the exchange between two shards. The simulator runs whole nodes with several shards.
 
 use quorate_proto::control::{LeaseResponse, LeaseVerdict, SessionDown, Shard};
-use quorate_proto::ids::{GroupId, NodeId, Term};
+use quorate_proto::ids::{NodeId, RaftGroupId, Term};
 use quorate_proto::time::{BootTime, LogTime};
 
 use super::{split, ShardExchange};
@@ -13,7 +13,7 @@ use crate::policy::Production;
 
 #[test]
 fn each_lease_verdict_reaches_the_shard_of_its_group_and_no_other() {
-    let results: Vec<_> = (2..12).map(|group| (GroupId(group), Term(1), LeaseVerdict::Granted)).collect();
+    let results: Vec<_> = (2..12).map(|group| (RaftGroupId(group), Term(1), LeaseVerdict::Granted)).collect();
     let (sent, zero) = (BootTime(1), LogTime::ZERO);
     let response = LeaseResponse { sent, cluster_time: zero, steady_time: zero, forward_jump_accepted: zero, results };
     let event = NodeEvent::Session { observer: NodeId(101), message: Box::new(SessionDown::Lease(response.clone())) };

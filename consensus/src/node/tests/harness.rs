@@ -11,8 +11,8 @@ use quorate_proto::control::{
     PermitKind, PlannedHandoff, ReplicaReport, Retention, SessionDown, SessionUp,
 };
 use quorate_proto::ids::{
-    ClusterId, ConfigVersion, DirectoryVersion, DiskId, GroupId, Incarnation, NodeId, Offset, OperationId, PartitionNo,
-    PermitEpoch, ProducerEpoch, ProducerId, ReplicaId, Sequence, Term, Ticket, TopicId,
+    ClusterId, ConfigVersion, DirectoryVersion, DiskId, Incarnation, NodeId, Offset, OperationId, PartitionNo,
+    PermitEpoch, ProducerEpoch, ProducerId, RaftGroupId, ReplicaId, Sequence, Term, Ticket, TopicId,
 };
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
@@ -27,7 +27,7 @@ use crate::node::{NodeConfig, NodeEffect, NodeEvent, NodeLimits, StateMachineIma
 use crate::replica::{recover_log, ObserverLoss, META_KEY};
 use crate::timing::Timing;
 
-pub(super) const GROUP: GroupId = GroupId(7);
+pub(super) const GROUP: RaftGroupId = RaftGroupId(7);
 pub(super) const PRODUCER: ProducerId = ProducerId(77);
 /// Key under which the test's storage keeps its checkpoint.
 pub(super) const STORAGE: &str = "storage";
@@ -86,7 +86,7 @@ pub(super) struct Cluster {
     /// One-way cuts: from, to.
     pub(super) blocked_links: BTreeSet<(u64, u64)>,
     /// All messages of these groups are dropped.
-    pub(super) dropped_groups: BTreeSet<GroupId>,
+    pub(super) dropped_groups: BTreeSet<RaftGroupId>,
     /// The observers' answer to lease requests. With `None` they do not answer.
     pub(super) verdict: Option<LeaseVerdict>,
     pub(super) lease_requests: Vec<(u64, LeaseRequest)>,

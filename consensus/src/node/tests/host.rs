@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::control::SessionUp;
-use quorate_proto::ids::{GroupId, LogIndex, Offset, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{LogIndex, Offset, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::tiering::JobId;
 use quorate_proto::time::BootTime;
@@ -59,7 +59,7 @@ pub(super) struct Node {
     pub(super) disk: VecDeque<DiskJob>,
     /// The disk finishes no jobs.
     pub(super) disk_stalled: bool,
-    pub(super) stored: BTreeMap<GroupId, Stored>,
+    pub(super) stored: BTreeMap<RaftGroupId, Stored>,
     /// Storage: entries appended since the start or the last snapshot, and the newest checkpoint's state.
     pub(super) appended: Vec<AppliedEntry>,
     pub(super) checkpoint: Option<(LogIndex, Term, Bytes)>,
@@ -80,10 +80,10 @@ pub(super) struct Node {
     pub(super) sent_to_observers: Vec<(ObserverTarget, SessionUp)>,
     pub(super) serve_until: BootTime,
     pub(super) view: View,
-    pub(super) opened: Vec<GroupId>,
+    pub(super) opened: Vec<RaftGroupId>,
     pub(super) quarantined: Vec<String>,
-    pub(super) retired: Vec<(GroupId, ReplicaId)>,
-    pub(super) reopened: Vec<(GroupId, ReplicaId)>,
+    pub(super) retired: Vec<(RaftGroupId, ReplicaId)>,
+    pub(super) reopened: Vec<(RaftGroupId, ReplicaId)>,
     pub(super) notes: Vec<Note>,
     pub(super) fatal: Option<String>,
     pub(super) canaries: usize,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_proto::control::{Assignments, Role, SessionDown, SessionUp};
-use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
+use quorate_proto::ids::{NodeId, RaftGroupId, ReplicaId};
 use quorate_proto::refusal::Reason;
 use quorate_proto::time::BootTime;
 
@@ -185,7 +185,7 @@ fn assert_answered_as_stale(change: impl FnOnce(&mut crate::envelope::Envelope))
 
 #[test]
 fn a_message_for_an_unknown_group_is_answered_stale() {
-    assert_answered_as_stale(|envelope| envelope.group = GroupId(99));
+    assert_answered_as_stale(|envelope| envelope.group = RaftGroupId(99));
 }
 
 #[test]

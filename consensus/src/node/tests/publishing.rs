@@ -84,7 +84,7 @@ fn a_publish_to_an_unhosted_partition_is_refused() {
     let mut cluster = Cluster::with_leader();
     let (ticket, event) = cluster.publish_event(batch(0, 0, 1));
     let NodeEvent::Publish(mut publish) = event else { panic!("a publish") };
-    publish.group = quorate_proto::ids::GroupId(99);
+    publish.group = quorate_proto::ids::RaftGroupId(99);
     cluster.event(1, NodeEvent::Publish(publish));
     assert_eq!(cluster.refusal(1, ticket).reason, Reason::StaleIncarnation);
 }

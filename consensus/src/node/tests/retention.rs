@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_proto::control::{Assignment, Assignments, Retention, Role, SessionDown};
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, Offset};
+use quorate_proto::ids::{Incarnation, NodeId, Offset, RaftGroupId};
 use quorate_proto::refusal::Reason;
 use quorate_proto::time::LogTime;
 use raft::eraftpb::{Message, MessageType};
@@ -326,7 +326,7 @@ fn messages_of_a_recreated_topic_never_reach_the_old_replicas() {
     let mut message = Message { from: 11, to: 12, term: report.term.get(), ..Message::default() };
     message.set_msg_type(MessageType::MsgAppend);
     (message.index, message.log_term) = (report.last_index.get(), report.last_term.get());
-    let stray = Envelope::new(GroupId(GROUP.get() + 1), Incarnation(1), message);
+    let stray = Envelope::new(RaftGroupId(GROUP.get() + 1), Incarnation(1), message);
     cluster.event(2, NodeEvent::Peer { from: NodeId(1), envelope: Box::new(stray) });
     cluster.settle();
     assert_eq!(cluster.digest(2), before);

@@ -2,7 +2,7 @@
 
 use quorate_proto::batch::{BatchIdentity, Priority};
 use quorate_proto::control::{Assignment, Assignments, OverloadLevel, Permit, SessionDown};
-use quorate_proto::ids::{GroupId, ProducerId, Ticket};
+use quorate_proto::ids::{ProducerId, RaftGroupId, Ticket};
 
 use super::harness::{assignment, assignments, sized_batch, Cluster, GROUP};
 use super::host::DiskJob;
@@ -13,8 +13,8 @@ const LARGE: usize = 10_000;
 /// The window, in bytes. It fits three large records.
 const WINDOW: u64 = 30_000;
 
-fn group(number: u64) -> GroupId {
-    GroupId(GROUP.get() + number)
+fn group(number: u64) -> RaftGroupId {
+    RaftGroupId(GROUP.get() + number)
 }
 
 /// Node 1 leads all partitions.
@@ -50,7 +50,7 @@ fn publish(cluster: &mut Cluster, partition: u64, producer: u128, size: usize) -
 }
 
 /// Partitions whose entries wait for the leader's disk.
-fn unflushed_groups(cluster: &Cluster) -> Vec<GroupId> {
+fn unflushed_groups(cluster: &Cluster) -> Vec<RaftGroupId> {
     let of = |job: &DiskJob| match job {
         DiskJob::Write(write) if !write.entries.is_empty() => Some(write.group),
         _ => None,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_proto::control::{DiskSpace, LogIntegrity, Role};
-use quorate_proto::ids::{GroupId, NodeId, ReplicaId};
+use quorate_proto::ids::{NodeId, RaftGroupId, ReplicaId};
 
 use crate::arbiter::{
     all_replica_recovery, assess, next_step, plan_handoff, reported_leader, Arbiter, ChangeStep, DecisionInputs,
@@ -35,7 +35,7 @@ pub struct Explainer<'a, P: Policy> {
 }
 
 impl<P: Policy> Explainer<'_, P> {
-    pub fn partition(&self, group: GroupId) -> Option<Explanation> {
+    pub fn partition(&self, group: RaftGroupId) -> Option<Explanation> {
         self.inputs.directory.partition(group).map(|partition| explain(&self.facts(partition)))
     }
 
@@ -83,7 +83,7 @@ impl<P: Policy> Explainer<'_, P> {
     }
 
     /// What the next step of the partition's membership change waits for. Only the observer leader knows it.
-    pub fn change_waits_for(&self, group: GroupId) -> Option<&'static str> {
+    pub fn change_waits_for(&self, group: RaftGroupId) -> Option<&'static str> {
         let partition = self.inputs.directory.partition(group).filter(|_| self.state.is_leading())?;
         match next_step(&self.inputs, partition, partition.change.as_ref()?, false) {
             ChangeStep::Wait(what) => Some(what),
@@ -181,7 +181,7 @@ impl<P: Policy> Explainer<'_, P> {
         let ReceivedReport { report, received_at: received, sent_at: sent } =
             self.fresh_report(partition, (leader.replica, leader.node))?;
         let elected = directory.failovers().iter().rev().find(|failover| {
-            failover.group_id == group.get() && failover.new_term == leader.term.get() && !failover.withdrawn
+            failover.raft_group_id == group.get() && failover.new_term == leader.term.get() && !failover.withdrawn
         });
         let since = elected.map(|failover| {
             let duration: u64 = failover.phases.iter().map(|phase| phase.duration_us).sum();

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::control::{ReplicaReport, Role};
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, PermitEpoch, ReplicaId};
+use quorate_proto::ids::{Incarnation, NodeId, PermitEpoch, RaftGroupId, ReplicaId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{human_duration, BootTime};
 
@@ -195,7 +195,7 @@ impl<'a> Sources<'a> {
     }
 
     /// Partitions that nodes report and that the newest directory lacks.
-    fn unknown_groups(&self) -> BTreeSet<GroupId> {
+    fn unknown_groups(&self) -> BTreeSet<RaftGroupId> {
         self.view.reports().map(|report| report.group).filter(|group| self.newest.partition(*group).is_none()).collect()
     }
 
@@ -203,7 +203,7 @@ impl<'a> Sources<'a> {
         if !P::enforces(Rule::RebuildRaisesCounters) {
             return self.newest.clone();
         }
-        let max_group = self.view.reports().map(|report| report.group).max().unwrap_or(GroupId::ZERO);
+        let max_group = self.view.reports().map(|report| report.group).max().unwrap_or(RaftGroupId::ZERO);
         let max_replica = self.view.reports().map(|report| report.replica).max().unwrap_or(ReplicaId::ZERO);
         let incarnation = |node: NodeId| {
             let known = self.newest.node(node).map(|node| node.incarnation()).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Requests that begin or cancel a membership change (protocol M1, M4). `control/repairs.rs` drives the change.
 
 use quorate_proto::control::ChangePhase;
-use quorate_proto::ids::{GroupId, TaskId};
+use quorate_proto::ids::{RaftGroupId, TaskId};
 use quorate_proto::refusal::{Reason, Refusal};
 
 use super::lookup::{self, PartitionName};
@@ -71,7 +71,7 @@ pub fn cancel_task<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, id: Tas
 
 /// A replica that is being replaced on its own node is closed, and only a restart of the node reopens it. All other
 /// partitions must therefore be able to do without that node (M4).
-fn objection_to_cancelling(inputs: &DecisionInputs<'_>, group: GroupId) -> Option<String> {
+fn objection_to_cancelling(inputs: &DecisionInputs<'_>, group: RaftGroupId) -> Option<String> {
     let partition = inputs.directory.partition(group)?;
     let change = partition.change?;
     let node = partition

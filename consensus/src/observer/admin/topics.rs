@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_proto::control::{KeyWindowLimits, Retention, RetentionChange};
 use quorate_proto::groups::GroupName;
-use quorate_proto::ids::{GroupId, NodeId, TopicId};
+use quorate_proto::ids::{NodeId, RaftGroupId, TopicId};
 use quorate_proto::limits::{KEYS_MIN_FLOOR, NODE_KEYS_MAX};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::slot::Partitioner;
@@ -177,7 +177,7 @@ fn host_names<'a>(directory: &'a Directory, topic: &Topic) -> Vec<&'a str> {
 }
 
 /// The number of readable records in a partition, according to its leader's last report.
-fn reported_records<P: Policy>(state: &SharedState<P>, group: GroupId) -> Option<u64> {
+fn reported_records<P: Policy>(state: &SharedState<P>, group: RaftGroupId) -> Option<u64> {
     let (node, lease) = state.directory().leader_of(group)?;
     let report = &state.view.report(state.directory(), group, lease.replica, node)?.report;
     Some(report.high_watermark.get().saturating_sub(report.low_watermark.get()))

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_proto::control::{Permit, SessionDown};
-use quorate_proto::ids::{GroupId, NodeId, OperationId, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{NodeId, OperationId, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::time::LogTime;
 
 use crate::arbiter::{Arbiter, DecisionInputs, Suspicion};
@@ -26,14 +26,14 @@ impl Elections {
     }
 
     /// Resets the permit backoff of partitions about which there is news.
-    pub fn mark_changed(&mut self, groups: &[GroupId]) {
+    pub fn mark_changed(&mut self, groups: &[RaftGroupId]) {
         for group in groups {
             self.arbiter.mark_changed(*group);
         }
     }
 
     /// Lets the partition's next permit skip the backoff.
-    pub fn mark_urgent(&mut self, group: GroupId) {
+    pub fn mark_urgent(&mut self, group: RaftGroupId) {
         self.arbiter.mark_urgent(group);
     }
 
@@ -42,12 +42,12 @@ impl Elections {
     }
 
     /// See [`Arbiter::take_withdrawn`].
-    pub fn take_withdrawn(&mut self) -> BTreeSet<GroupId> {
+    pub fn take_withdrawn(&mut self) -> BTreeSet<RaftGroupId> {
         self.arbiter.take_withdrawn()
     }
 
     /// Examines the partitions and proposes the permits that are due, in one command.
-    pub fn examine<P: Policy>(&mut self, ctx: &mut Context<'_, P>, groups: &[GroupId]) {
+    pub fn examine<P: Policy>(&mut self, ctx: &mut Context<'_, P>, groups: &[RaftGroupId]) {
         let inputs = ctx.inputs();
         let partitions = groups.iter().filter_map(|group| inputs.directory.partition(*group));
         let permits: Vec<Permit> =
@@ -72,7 +72,7 @@ impl Elections {
         death: Option<Death>,
         permits: Vec<Permit>,
     ) -> bool {
-        let groups: Vec<GroupId> = permits.iter().map(|permit| permit.group).collect();
+        let groups: Vec<RaftGroupId> = permits.iter().map(|permit| permit.group).collect();
         let process = death.as_ref().map(|death| (death.node, death.incarnation));
         let pending = Pending::Permits { groups: groups.clone(), death: process };
         let kind = CommandKind::IssuePermits { death, permits };
@@ -92,12 +92,12 @@ impl Elections {
         self.arbiter.on_permit_applied(permit, leader_ended, inputs.timing, inputs.now)
     }
 
-    pub fn on_permits_settled(&mut self, groups: &[GroupId]) {
+    pub fn on_permits_settled(&mut self, groups: &[RaftGroupId]) {
         self.arbiter.set_pending(groups.iter().copied(), false);
     }
 
     /// Marks the partitions that the dead process led as urgent. Returns all partitions of the node.
-    pub fn on_death_applied(&mut self, inputs: &DecisionInputs<'_>, node: NodeId) -> Vec<GroupId> {
+    pub fn on_death_applied(&mut self, inputs: &DecisionInputs<'_>, node: NodeId) -> Vec<RaftGroupId> {
         let directory = inputs.directory;
         let groups = directory.groups_on(node);
         for &group in &groups {
@@ -119,7 +119,7 @@ impl Elections {
         &mut self,
         ctx: &mut Context<'_, P>,
         node: NodeId,
-        (group, replica, term): (GroupId, ReplicaId, Term),
+        (group, replica, term): (RaftGroupId, ReplicaId, Term),
         for_fence: bool,
     ) {
         let Some(partition) = ctx.directory().partition(group) else { return };

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_proto::control::Permit;
-use quorate_proto::ids::{GroupId, NodeId, OperationId, PermitEpoch, ReplicaId};
+use quorate_proto::ids::{NodeId, OperationId, PermitEpoch, RaftGroupId, ReplicaId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 
@@ -50,12 +50,12 @@ struct Handoff {
 
 impl Handoff {
     /// Whether the old leader has released its term.
-    fn is_released(&self, directory: &Directory, group: GroupId) -> bool {
+    fn is_released(&self, directory: &Directory, group: RaftGroupId) -> bool {
         directory.partition(group).is_some_and(|partition| partition.is_released(self.from.replica, self.from.term))
     }
 
     /// The refusal for the operator after the handoff has failed.
-    fn failure(&self, directory: &Directory, group: GroupId) -> Refusal {
+    fn failure(&self, directory: &Directory, group: RaftGroupId) -> Refusal {
         let target = directory.node(self.to);
         let to = target.map_or_else(String::new, |node| node.registration.name.clone());
         let (reason, what, action) = if self.is_released(directory, group) {
@@ -78,21 +78,21 @@ impl Handoff {
 /// The handoffs in progress.
 #[derive(Clone, Debug, Default)]
 pub struct Handoffs {
-    running: BTreeMap<GroupId, Handoff>,
+    running: BTreeMap<RaftGroupId, Handoff>,
     /// The number of consecutive failures, and the time of the last one.
-    failures: BTreeMap<GroupId, (u32, BootTime)>,
+    failures: BTreeMap<RaftGroupId, (u32, BootTime)>,
     /// When a requested handoff succeeded. Until its pin is applied, an older pin must not move the leader back.
-    pin_proposed: BTreeMap<GroupId, BootTime>,
+    pin_proposed: BTreeMap<RaftGroupId, BootTime>,
 }
 
 impl Handoffs {
     /// The handoff in progress: the old leader, the target node and the start time.
-    pub fn running(&self, group: GroupId) -> Option<(Leader, NodeId, BootTime)> {
+    pub fn running(&self, group: RaftGroupId) -> Option<(Leader, NodeId, BootTime)> {
         self.running.get(&group).map(|handoff| (handoff.from, handoff.to, handoff.started))
     }
 
     /// The handoffs that began at `time`: the partition, the target node and the operation that requested it.
-    pub fn begun_at(&self, time: BootTime) -> impl Iterator<Item = (GroupId, NodeId, OperationId)> + '_ {
+    pub fn begun_at(&self, time: BootTime) -> impl Iterator<Item = (RaftGroupId, NodeId, OperationId)> + '_ {
         self.running.iter().filter(move |(_, handoff)| handoff.started == time).map(|(group, handoff)| {
             (*group, handoff.to, handoff.request.map_or(OperationId::NONE, |request| request.call.operation))
         })
@@ -104,7 +104,7 @@ impl Handoffs {
     }
 
     /// Whether a handoff is in progress and can still succeed.
-    pub fn is_on_track(&self, inputs: &DecisionInputs<'_>, group: GroupId) -> bool {
+    pub fn is_on_track(&self, inputs: &DecisionInputs<'_>, group: RaftGroupId) -> bool {
         self.running.get(&group).is_some_and(|handoff| {
             let is_live = |node: NodeId| inputs.directory.node(node).is_some_and(Node::is_live);
             let target_ok = is_live(handoff.to) && !inputs.view.is_suspect(handoff.to, inputs.now);
@@ -122,7 +122,7 @@ impl Handoffs {
     }
 
     /// Whether the partition has no handoff in progress, no proposed permit and no backoff.
-    fn may_begin(&self, arbiter: &Arbiter, group: GroupId, now: BootTime) -> bool {
+    fn may_begin(&self, arbiter: &Arbiter, group: RaftGroupId, now: BootTime) -> bool {
         let pin_in_flight = self.pin_proposed.get(&group).is_some_and(|at| now.since(*at) < MIN_BACKOFF);
         let backing_off = self.failures.get(&group).is_some_and(|(count, at)| {
             let backoff = MIN_BACKOFF * 2_u32.saturating_pow(count.saturating_sub(1).min(8));
@@ -155,7 +155,7 @@ impl Handoffs {
         &mut self,
         ctx: &mut Context<'_, P>,
         elections: &mut Elections,
-        group: GroupId,
+        group: RaftGroupId,
         nodes: &[NodeId],
     ) {
         if !self.may_begin(elections.arbiter(), group, ctx.now) {
@@ -202,7 +202,7 @@ impl Handoffs {
         ctx: &mut Context<'_, P>,
         elections: &mut Elections,
         failovers: &mut Failovers,
-        group: GroupId,
+        group: RaftGroupId,
         lease: Lease,
     ) {
         let Some(handoff) = self.running.get(&group) else { return };
@@ -224,14 +224,14 @@ impl Handoffs {
         failovers: &mut Failovers,
     ) {
         let inputs = ctx.inputs();
-        let expired: Vec<GroupId> =
+        let expired: Vec<RaftGroupId> =
             self.running.keys().copied().filter(|group| !self.is_on_track(&inputs, *group)).collect();
         for group in expired {
             self.fail(ctx, elections, failovers, group);
         }
     }
 
-    fn succeed<P: Policy>(&mut self, ctx: &mut Context<'_, P>, group: GroupId) {
+    fn succeed<P: Policy>(&mut self, ctx: &mut Context<'_, P>, group: RaftGroupId) {
         let Some(handoff) = self.running.remove(&group) else { return };
         self.failures.remove(&group);
         let Some(HandoffRequest { call, pin }) = handoff.request else { return };
@@ -250,7 +250,7 @@ impl Handoffs {
         ctx: &mut Context<'_, P>,
         elections: &mut Elections,
         failovers: &mut Failovers,
-        group: GroupId,
+        group: RaftGroupId,
     ) {
         let Some(handoff) = self.running.remove(&group) else { return };
         let earlier_failures = self.failures.get(&group).map_or(0, |(count, _)| *count);

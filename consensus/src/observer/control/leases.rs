@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_proto::control::{LeaseItem, LeaseRequest, LeaseResponse, LeaseVerdict, SessionDown};
-use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Term, Ticket};
+use quorate_proto::ids::{Incarnation, LogIndex, NodeId, RaftGroupId, Term, Ticket};
 use quorate_proto::time::BootTime;
 
 use crate::arbiter::Arbiter;
@@ -47,7 +47,7 @@ impl Requester {
         self,
         ctx: &mut Context<'_, P>,
         sessions: &Sessions,
-        results: Vec<(GroupId, Term, LeaseVerdict)>,
+        results: Vec<(RaftGroupId, Term, LeaseVerdict)>,
     ) {
         if sessions.is_open(self.session) {
             let answer = LeaseResponse {
@@ -77,7 +77,7 @@ pub struct Leases {
     renewals: BTreeMap<ReadId, Renewal>,
     last_read_id: u64,
     /// Proposed grants, with the requests that wait for them.
-    grants: BTreeMap<(GroupId, Term), Vec<Requester>>,
+    grants: BTreeMap<(RaftGroupId, Term), Vec<Requester>>,
     /// The recent requests, with their arrival times, while this observer does not lead. Oldest first.
     early_requests: VecDeque<(Ticket, BootTime, LeaseRequest)>,
 }
@@ -122,7 +122,7 @@ impl Leases {
         &mut self,
         ctx: &mut Context<'_, P>,
         requester: Requester,
-        group: GroupId,
+        group: RaftGroupId,
         lease: Lease,
     ) {
         let key = (group, lease.term);
@@ -138,7 +138,7 @@ impl Leases {
         &mut self,
         ctx: &mut Context<'_, P>,
         sessions: &Sessions,
-        (group, term): (GroupId, Term),
+        (group, term): (RaftGroupId, Term),
         verdict: LeaseVerdict,
     ) {
         for requester in self.grants.remove(&(group, term)).unwrap_or_default() {

@@ -19,7 +19,7 @@ mod scan;
 use std::collections::BTreeSet;
 
 use quorate_proto::control::{FailoverTimings, Heartbeat, LastHeard, LeaseRequest, LeaseVerdict, Permit};
-use quorate_proto::ids::{DirectoryVersion, GroupId, LogIndex, NodeId, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{DirectoryVersion, LogIndex, NodeId, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::time::BootTime;
 
 use self::elections::Elections;
@@ -93,8 +93,9 @@ impl Controller {
     pub fn on_round<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
         self.handoffs.expire(ctx, &mut self.elections, &mut self.failovers);
         let full_scan = self.scan.next_is_full(&ctx.inputs());
-        let unsettled =
-            |group: &GroupId| !self.arbiter().has_healthy_leader(*group) || ctx.lease_table.is_expired(*group, ctx.now);
+        let unsettled = |group: &RaftGroupId| {
+            !self.arbiter().has_healthy_leader(*group) || ctx.lease_table.is_expired(*group, ctx.now)
+        };
         let groups = ctx.directory().partitions().keys().copied().filter(|group| full_scan || unsettled(group));
         let groups = groups.collect();
         self.examine(ctx, groups);
@@ -107,7 +108,7 @@ impl Controller {
     }
 
     /// Proposes the permits that are due. A handoff in progress is left alone until it times out (protocol H2).
-    fn examine<P: Policy>(&mut self, ctx: &mut Context<'_, P>, mut groups: Vec<GroupId>) {
+    fn examine<P: Policy>(&mut self, ctx: &mut Context<'_, P>, mut groups: Vec<RaftGroupId>) {
         let inputs = ctx.inputs();
         groups.retain(|group| !self.handoffs.is_on_track(&inputs, *group));
         self.elections.examine(ctx, &groups);
@@ -123,7 +124,7 @@ impl Controller {
         heartbeat: Heartbeat,
     ) {
         let (now, seq, sent, draining) = (ctx.now, heartbeat.seq, heartbeat.sent, heartbeat.draining);
-        let mut reported: Vec<GroupId> =
+        let mut reported: Vec<RaftGroupId> =
             if ctx.is_leading() { heartbeat.reports.iter().map(|report| report.group).collect() } else { Vec::new() };
         let known = ctx.view.node(node);
         let links_changed =
@@ -159,7 +160,7 @@ impl Controller {
         }
     }
 
-    pub fn on_permit_request<P: Policy>(&mut self, ctx: &mut Context<'_, P>, group: GroupId) {
+    pub fn on_permit_request<P: Policy>(&mut self, ctx: &mut Context<'_, P>, group: RaftGroupId) {
         if ctx.is_leading() {
             self.elections.mark_changed(&[group]);
             self.examine(ctx, vec![group]);
@@ -171,7 +172,7 @@ impl Controller {
         &mut self,
         ctx: &mut Context<'_, P>,
         node: NodeId,
-        leadership: (GroupId, ReplicaId, Term),
+        leadership: (RaftGroupId, ReplicaId, Term),
         for_fence: bool,
     ) {
         self.elections.on_release(ctx, node, leadership, for_fence);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_proto::control::{ChangePhase, MembershipChange};
-use quorate_proto::ids::{GroupId, NodeId, ReplicaId, TaskId};
+use quorate_proto::ids::{NodeId, RaftGroupId, ReplicaId, TaskId};
 use quorate_proto::time::BootTime;
 
 use super::elections::Elections;
@@ -34,15 +34,15 @@ pub const REQUESTED_BY_OPERATOR: &str = "an operator asked for it";
 #[derive(Clone, Debug, Default)]
 pub struct Repairs {
     /// How and since when each member is lost.
-    lost: BTreeMap<(GroupId, ReplicaId), (LossReason, BootTime)>,
+    lost: BTreeMap<(RaftGroupId, ReplicaId), (LossReason, BootTime)>,
     /// Since when a task's learner is lost.
     learner_lost: BTreeMap<TaskId, BootTime>,
     /// Since when the node of a task's learner is low on disk space.
     learner_low_on_space: BTreeMap<TaskId, BootTime>,
     /// When a partition was found not to fit on a node.
-    no_space: BTreeMap<(GroupId, NodeId), BootTime>,
+    no_space: BTreeMap<(RaftGroupId, NodeId), BootTime>,
     /// Partitions whose next step is proposed and not yet applied.
-    proposed: BTreeSet<GroupId>,
+    proposed: BTreeSet<RaftGroupId>,
 }
 
 impl Repairs {
@@ -53,7 +53,7 @@ impl Repairs {
         handoffs: &mut Handoffs,
         elections: &mut Elections,
     ) {
-        let groups: Vec<GroupId> = ctx.directory().partitions().keys().copied().collect();
+        let groups: Vec<RaftGroupId> = ctx.directory().partitions().keys().copied().collect();
         let running = ctx.directory().partitions().values().filter(|p| p.change.is_some()).count();
         // The moves of a rebalance have their own limit, and must not delay repairs.
         let running = running.saturating_sub(ctx.directory().running_moves().count());
@@ -88,18 +88,18 @@ impl Repairs {
         }
     }
 
-    fn propose<P: Policy>(&mut self, ctx: &mut Context<'_, P>, group: GroupId, command: CommandKind) {
+    fn propose<P: Policy>(&mut self, ctx: &mut Context<'_, P>, group: RaftGroupId, command: CommandKind) {
         if ctx.propose(command, Pending::MembershipChange(group)) {
             self.proposed.insert(group);
         }
     }
 
-    pub fn on_proposal_settled(&mut self, group: GroupId) {
+    pub fn on_proposal_settled(&mut self, group: RaftGroupId) {
         self.proposed.remove(&group);
     }
 
     /// Whether the partition was recently found not to fit on the node.
-    pub fn lacks_space(&self, group: GroupId, node: NodeId, now: BootTime) -> bool {
+    pub fn lacks_space(&self, group: RaftGroupId, node: NodeId, now: BootTime) -> bool {
         self.no_space.get(&(group, node)).is_some_and(|at| now.since(*at) < NO_SPACE_BACKOFF)
     }
 

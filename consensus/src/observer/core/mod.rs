@@ -5,7 +5,7 @@ mod routing;
 use std::time::Duration;
 
 use quorate_proto::control::{LogIntegrity, ObserverInfo};
-use quorate_proto::ids::{GroupId, NodeId, OperationId, PartitionNo, Term};
+use quorate_proto::ids::{NodeId, OperationId, PartitionNo, RaftGroupId, Term};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1;
@@ -156,24 +156,24 @@ impl<P: Policy> ObserverCore<P> {
 
     /// The remaining time of a partition's lease. Only the observer leader knows it.
     #[must_use]
-    pub fn lease_remaining(&self, group: GroupId, now: BootTime) -> Option<Duration> {
+    pub fn lease_remaining(&self, group: RaftGroupId, now: BootTime) -> Option<Duration> {
         self.state.lease_table.remaining(group, now).filter(|_| self.is_leading())
     }
 
     /// The handoffs that began exactly at `since`: the partition, the target node and the operation that requested it.
-    pub fn handoffs_begun_at(&self, since: BootTime) -> impl Iterator<Item = (GroupId, NodeId, OperationId)> + '_ {
+    pub fn handoffs_begun_at(&self, since: BootTime) -> impl Iterator<Item = (RaftGroupId, NodeId, OperationId)> + '_ {
         self.controller.handoffs().begun_at(since)
     }
 
     /// What the next step of a partition's membership change waits for. Only the observer leader knows it.
     #[must_use]
-    pub fn change_waits_for(&self, group: GroupId, now: BootTime) -> Option<&'static str> {
+    pub fn change_waits_for(&self, group: RaftGroupId, now: BootTime) -> Option<&'static str> {
         self.explainer(now).change_waits_for(group)
     }
 
     /// Explains the state of a partition.
     #[must_use]
-    pub fn explain(&self, group: GroupId, now: BootTime) -> Option<Explanation> {
+    pub fn explain(&self, group: RaftGroupId, now: BootTime) -> Option<Explanation> {
         self.explainer(now).partition(group)
     }
 

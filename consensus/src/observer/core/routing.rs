@@ -3,7 +3,7 @@
 //! The decisions are in the parts. This file fixes only the order in which they run.
 
 use quorate_proto::control::{DiskSpace, Hello, LastHeard, SessionUp};
-use quorate_proto::ids::{GroupId, LogIndex, Term, Ticket};
+use quorate_proto::ids::{LogIndex, RaftGroupId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::AuditRecord;
@@ -37,7 +37,7 @@ impl<P: Policy> ObserverCore<P> {
             }
             ObserverEvent::Gossip(gossip) => self.on_gossip(now, gossip, out),
             ObserverEvent::Persisted { group, id } => {
-                debug_assert_eq!(group, GroupId::DIRECTORY, "an observer hosts one group");
+                debug_assert_eq!(group, RaftGroupId::DIRECTORY, "an observer hosts one group");
                 self.disk.on_flushed(id);
                 self.state.log.with_replica(|replica, fx| replica.on_persisted(now, id, fx));
             }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::control::{LogIntegrity, Role};
-use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, PersistId, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{Incarnation, LogIndex, NodeId, PersistId, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{Entry, EntryType};
 
@@ -307,7 +307,7 @@ fn replica_config(cfg: &ObserverConfig, now: BootTime) -> ReplicaConfig {
     let spread = u64::try_from(max.saturating_sub(min).max(1)).unwrap_or(1);
     let jitter = usize::try_from(mix(cfg.seed ^ cfg.node().get()) % spread).unwrap_or(0);
     ReplicaConfig {
-        group: GroupId::DIRECTORY,
+        group: RaftGroupId::DIRECTORY,
         me: replica_of(cfg.node()),
         incarnation: cfg.incarnation(),
         timing: cfg.timing.clone(),

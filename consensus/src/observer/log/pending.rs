@@ -1,7 +1,7 @@
 //! A command before and after it is applied: what waits for it, and what it did.
 
 use quorate_proto::groups::GroupName;
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{Incarnation, NodeId, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 
 use crate::directory::{Applied, CommandKind, Directory, Lease};
@@ -18,12 +18,12 @@ pub enum Pending {
     /// Permits, and possibly the death that caused them.
     Permits {
         /// All partitions in the command, including those whose permit turns out to be stale.
-        groups: Vec<GroupId>,
+        groups: Vec<RaftGroupId>,
         /// The process whose death the same command records.
         death: Option<(NodeId, Incarnation)>,
     },
     /// A step of this partition's membership change.
-    MembershipChange(GroupId),
+    MembershipChange(RaftGroupId),
     /// A step of a rebalance or a removal.
     Scaling,
     /// The release of a leader's term.
@@ -45,11 +45,11 @@ pub struct AppliedCommand {
 #[derive(Clone, Copy, Debug)]
 pub enum Subject {
     /// A lease for `term`. `previous` is the partition's lease before the command.
-    Lease { group: GroupId, term: Term, previous: Option<Lease> },
+    Lease { group: RaftGroupId, term: Term, previous: Option<Lease> },
     /// The record of a completed failover to `new_term`.
-    Failover { group: GroupId, new_term: u64 },
+    Failover { group: RaftGroupId, new_term: u64 },
     /// The release of a term of this partition.
-    Release(GroupId),
+    Release(RaftGroupId),
     /// The death of this node's process.
     Death(NodeId),
     /// Anything else.
@@ -65,7 +65,7 @@ impl Subject {
                 Self::Lease { group: *group, term: lease.term, previous }
             }
             CommandKind::Failover(record) if !record.withdrawn => {
-                Self::Failover { group: GroupId(record.group_id), new_term: record.new_term }
+                Self::Failover { group: RaftGroupId(record.raft_group_id), new_term: record.new_term }
             }
             CommandKind::Release { group, .. } => Self::Release(*group),
             CommandKind::Death(death) => Self::Death(death.node),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_proto::control::{Heartbeat, Stall};
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, Term};
+use quorate_proto::ids::{Incarnation, NodeId, RaftGroupId, Term};
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::{Failover, Phase};
 
@@ -29,7 +29,7 @@ const MAX_DRIFT_DIVISOR: i64 = 1_000;
 pub struct Stalls {
     clocks: BTreeMap<NodeId, ClockOffset>,
     /// The newest stall of each replica as its node reported it, and its start on this observer's clock.
-    newest: BTreeMap<(GroupId, NodeId), (Stall, BootTime)>,
+    newest: BTreeMap<(RaftGroupId, NodeId), (Stall, BootTime)>,
     pending: Vec<EndedStall>,
 }
 
@@ -45,7 +45,7 @@ struct ClockOffset {
 /// A stall that has ended. Times are on this observer's clock.
 #[derive(Clone, Copy, Debug)]
 struct EndedStall {
-    group: GroupId,
+    group: RaftGroupId,
     node: NodeId,
     stall: Stall,
     since: BootTime,
@@ -74,7 +74,7 @@ impl Stalls {
     }
 
     /// The start of the stall in which the leader of `term` on `node` was when it stopped leading, if it was in one.
-    pub fn stalled_since(&self, group: GroupId, node: NodeId, term: Term) -> Option<BootTime> {
+    pub fn stalled_since(&self, group: RaftGroupId, node: NodeId, term: Term) -> Option<BootTime> {
         let (stall, since) = self.newest.get(&(group, node))?;
         (stall.term == term && (stall.interrupted || stall.until.is_none())).then_some(*since)
     }
@@ -84,7 +84,7 @@ impl Stalls {
     pub fn take_records(
         &mut self,
         directory: &Directory,
-        failing_over: impl Fn(GroupId) -> bool,
+        failing_over: impl Fn(RaftGroupId) -> bool,
         (time, now): (LogTime, BootTime),
     ) -> Vec<Failover> {
         self.newest.retain(|(group, _), _| directory.partition(*group).is_some());
@@ -102,13 +102,13 @@ fn record(pending: &EndedStall, directory: &Directory, (time, now): (LogTime, Bo
     let (node, term) = (pending.node.get(), pending.stall.term.get());
     let at_us = time.0.saturating_sub(now.micros_after(pending.since));
     // A paused leader ends its stall only when it wakes up. The outage has ended when its successor began to serve.
-    let replaced = directory.failovers().iter().filter(|r| r.group_id == pending.group.get() && r.new_term > term);
+    let replaced = directory.failovers().iter().filter(|r| r.raft_group_id == pending.group.get() && r.new_term > term);
     let own_end = at_us.saturating_add(pending.until.micros_after(pending.since));
     let duration_us = u64::try_from(replaced.map(end).fold(own_end, i64::min) - at_us).ok()?;
     Some(Failover {
         topic: directory.topic(partition.topic)?.name.clone(),
         partition: partition.number.get(),
-        group_id: pending.group.get(),
+        raft_group_id: pending.group.get(),
         old_leader_node: node,
         new_leader_node: node,
         old_term: term,
@@ -129,7 +129,8 @@ fn end(record: &Failover) -> i64 {
 
 /// The part of a stall that lies outside the existing record that overlaps it most.
 fn uncovered(stall: &Failover, directory: &Directory) -> Duration {
-    let others = directory.failovers().iter().filter(|r| r.group_id == stall.group_id && (r.stall || !r.withdrawn));
+    let others =
+        directory.failovers().iter().filter(|r| r.raft_group_id == stall.raft_group_id && (r.stall || !r.withdrawn));
     let overlap = others.map(|other| end(other).min(end(stall)).saturating_sub(other.at_us.max(stall.at_us))).max();
     Duration::from_micros((end(stall) - stall.at_us - overlap.unwrap_or(0).max(0)).unsigned_abs())
 }

@@ -179,7 +179,7 @@ fn a_target_that_dies_after_the_release_is_replaced_at_once() {
 fn a_drained_node_loses_every_leader_and_gets_none_until_it_is_undrained() {
     let mut cluster = TestCluster::serving(9);
     let victim = NodeId(2);
-    let led = |cluster: &TestCluster| (2..11).map(GroupId).filter(|g| led_by(cluster, *g) == victim).count();
+    let led = |cluster: &TestCluster| (2..11).map(RaftGroupId).filter(|g| led_by(cluster, *g) == victim).count();
     assert_eq!(led(&cluster), 3);
     let ticket = cluster.send_admin(&drain(2, true));
     cluster.run_until("the answer", |w| w.admin.contains_key(&ticket));

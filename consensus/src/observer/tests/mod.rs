@@ -30,11 +30,11 @@ use quorate_proto::v1::Reason;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
-fn group() -> GroupId {
-    GroupId(2)
+fn group() -> RaftGroupId {
+    RaftGroupId(2)
 }
 
-fn led_by(cluster: &TestCluster, group: GroupId) -> NodeId {
+fn led_by(cluster: &TestCluster, group: RaftGroupId) -> NodeId {
     cluster.directory().leader_of(group).expect("led").0
 }
 
@@ -50,7 +50,7 @@ fn a_new_topic_gets_its_preferred_leaders_without_waiting() {
     cluster.create_topic("default/t", 3, OperationId(1));
     cluster.run_until("leaders", |w| w.all_led());
     assert!(cluster.now.since(before) <= MS(150), "took {:?}", cluster.now.since(before));
-    let leaders: BTreeSet<NodeId> = (2..=4).map(|g| led_by(&cluster, GroupId(g))).collect();
+    let leaders: BTreeSet<NodeId> = (2..=4).map(|g| led_by(&cluster, RaftGroupId(g))).collect();
     assert_eq!(leaders.len(), 3, "leaders spread");
     let permits = cluster.permits(before);
     assert!(permits.iter().all(|(_, _, p)| p.predecessors_ended && p.epoch == PermitEpoch(1)));
@@ -74,7 +74,7 @@ fn a_healthy_leader_is_left_alone() {
 fn an_exit_notice_logs_one_entry_with_permits_for_all_affected_partitions() {
     let mut cluster = TestCluster::serving(9);
     let victim = NodeId(2);
-    let hit: Vec<GroupId> = (2..11).map(GroupId).filter(|g| led_by(&cluster, *g) == victim).collect();
+    let hit: Vec<RaftGroupId> = (2..11).map(RaftGroupId).filter(|g| led_by(&cluster, *g) == victim).collect();
     assert_eq!(hit.len(), 3);
     let (since, index) = (cluster.now, cluster.directory().applied().0);
     let permits_before: Vec<_> =
@@ -391,7 +391,7 @@ fn a_message_for_a_group_that_no_observer_hosts_is_answered_stale() {
     let mut message = raft::eraftpb::Message { from: leader.0, to: follower.0, term: 99, ..Default::default() };
     message.set_msg_type(raft::eraftpb::MessageType::MsgHeartbeat);
     let term = cluster.cores[&follower].term();
-    let question = Envelope::new(GroupId(77), Incarnation(1), message);
+    let question = Envelope::new(RaftGroupId(77), Incarnation(1), message);
     let mut out = Vec::new();
     let now = cluster.now;
     let core = cluster.cores.get_mut(&follower).expect("known");
@@ -403,6 +403,6 @@ fn a_message_for_a_group_that_no_observer_hosts_is_answered_stale() {
             _ => None,
         })
         .collect();
-    assert_eq!(answers, [(leader, true, GroupId(77))]);
+    assert_eq!(answers, [(leader, true, RaftGroupId(77))]);
     assert_eq!(core.term(), term, "the message must not reach Raft");
 }

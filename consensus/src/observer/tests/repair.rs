@@ -23,7 +23,7 @@ fn wipe(cluster: &mut TestCluster, node: u64, incarnation: u64) {
     cluster.connect(NodeId(node));
 }
 
-fn follower(cluster: &TestCluster, group: GroupId) -> NodeId {
+fn follower(cluster: &TestCluster, group: RaftGroupId) -> NodeId {
     let leader = led_by(cluster, group);
     *cluster.nodes.keys().find(|node| **node != leader).expect("three nodes")
 }
@@ -31,7 +31,7 @@ fn follower(cluster: &TestCluster, group: GroupId) -> NodeId {
 /// Makes the partition leader report its progress on the membership change.
 fn report_change(
     cluster: &mut TestCluster,
-    group: GroupId,
+    group: RaftGroupId,
     change: impl Fn(&quorate_proto::control::MembershipChange, &mut ChangeReport),
 ) {
     let leader = led_by(cluster, group);
@@ -226,7 +226,7 @@ fn cancelling_in_place_is_refused_while_another_partition_needs_the_node() {
         cluster.send_admin(&AdminRequest::ReplaceReplica { topic, partition, from: place.clone(), to: place.clone() });
     cluster.run_until("it begins", |w| w.admin.contains_key(&ticket));
     let change = cluster.directory().partition(group()).and_then(|p| p.change).expect("asked for");
-    let other = GroupId(group().get() + 1);
+    let other = RaftGroupId(group().get() + 1);
     let third =
         (1..=3).map(NodeId).find(|n| n.get().to_string() != place && *n != led_by(&cluster, other)).expect("three");
     let suspect = |cluster: &mut TestCluster, suspect: bool| {

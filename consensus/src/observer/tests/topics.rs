@@ -24,7 +24,7 @@ fn plan(cluster: &TestCluster) -> crate::observer::DeletionPlan {
 }
 
 /// The node's latest assignments: the hosted groups, each with its `deleted` flag, and the retired groups.
-fn last_assignments(cluster: &TestCluster, node: u64) -> (Vec<(GroupId, bool)>, Vec<GroupId>) {
+fn last_assignments(cluster: &TestCluster, node: u64) -> (Vec<(RaftGroupId, bool)>, Vec<RaftGroupId>) {
     let said = cluster.sent.iter().rev().filter(|(_, _, to, _)| *to == NodeId(node));
     let newest = said.filter_map(|(.., message)| match message {
         SessionDown::Assignments(all) => Some(all),

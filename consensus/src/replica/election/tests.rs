@@ -18,7 +18,7 @@ fn at(ms: u64) -> BootTime {
 
 fn permit(epoch: u64, candidate: u64) -> Permit {
     Permit {
-        group: quorate_proto::ids::GroupId(9),
+        group: quorate_proto::ids::RaftGroupId(9),
         epoch: PermitEpoch(epoch),
         candidate: ReplicaId(candidate),
         candidate_incarnation: Incarnation(1),

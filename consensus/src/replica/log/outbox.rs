@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_proto::ids::{GroupId, PersistId};
+use quorate_proto::ids::{PersistId, RaftGroupId};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::Message;
 
@@ -38,7 +38,7 @@ pub struct PendingWrite {
 
 #[derive(Debug)]
 pub struct Outbox {
-    group: GroupId,
+    group: RaftGroupId,
     steps: VecDeque<PendingWrite>,
     /// The number of steps at the front that have no write left to emit.
     emitted: usize,
@@ -48,7 +48,7 @@ pub struct Outbox {
 
 impl Outbox {
     /// `first` is the ID of the first write.
-    pub fn new(group: GroupId, first: PersistId) -> Self {
+    pub fn new(group: RaftGroupId, first: PersistId) -> Self {
         let flushed_through = PersistId(first.get().saturating_sub(1));
         Self { group, steps: VecDeque::new(), emitted: 0, next: first, flushed_through }
     }

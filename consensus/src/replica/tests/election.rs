@@ -1,7 +1,7 @@
 //! Elections with permits and the vote gate (protocol P1, P2, V1–V4, M3).
 
 use quorate_proto::control::{LeadershipEnd, Role};
-use quorate_proto::ids::{GroupId, Incarnation, PermitEpoch, ReplicaId, Term};
+use quorate_proto::ids::{Incarnation, PermitEpoch, RaftGroupId, ReplicaId, Term};
 use raft::eraftpb::MessageType;
 
 use super::harness::{cluster_with_leader, ms, Cluster};
@@ -354,7 +354,7 @@ fn misaddressed_and_unexpected_messages_are_dropped() {
     cluster.run(100);
     let sound = vote_request(&cluster, 3, 2, MessageType::MsgHeartbeatResponse);
     let mut wrong_group = sound.clone();
-    wrong_group.group = GroupId(8);
+    wrong_group.group = RaftGroupId(8);
     let mut wrong_replica = sound.clone();
     wrong_replica.to = ReplicaId(9);
     let mut forged = sound.clone();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::control::{LeadershipEnd, Permit, PermitKind};
 use quorate_proto::ids::{
-    ConfigVersion, GroupId, Incarnation, LogIndex, PermitEpoch, PersistId, ReplicaId, Term, Ticket,
+    ConfigVersion, Incarnation, LogIndex, PermitEpoch, PersistId, RaftGroupId, ReplicaId, Term, Ticket,
 };
 use quorate_proto::time::BootTime;
 use raft::eraftpb::{Entry, EntryType, HardState, MessageType};
@@ -20,7 +20,7 @@ use crate::replica::{
 };
 use crate::timing::Timing;
 
-pub(super) const GROUP: GroupId = GroupId(7);
+pub(super) const GROUP: RaftGroupId = RaftGroupId(7);
 
 pub(super) fn ms(n: u64) -> Duration {
     Duration::from_millis(n)

@@ -71,7 +71,7 @@ impl PeerSink for Inbox {
     fn peer_lost(&self, peer: NodeId) {
         self.with(|state| state.lost.push(peer));
     }
-    fn snapshot_sent(&self, _: NodeId, _: GroupId, to: ReplicaId, ok: bool) {
+    fn snapshot_sent(&self, _: NodeId, _: RaftGroupId, to: ReplicaId, ok: bool) {
         self.with(|state| state.sent.push((to, ok)));
     }
     fn has_capacity(&self) -> bool {
@@ -180,7 +180,7 @@ fn run(test: impl std::future::Future<Output = ()>) {
 
 fn envelope(index: u64) -> Envelope {
     let message = Message { from: 11, to: 12, index, ..Message::default() };
-    Envelope::new(GroupId(5), Incarnation(3), message)
+    Envelope::new(RaftGroupId(5), Incarnation(3), message)
 }
 
 fn append(index: u64, bytes: usize) -> Box<Envelope> {
@@ -195,7 +195,7 @@ fn full_envelope() -> Envelope {
         LeadershipEnd::Dead { replica: ReplicaId(3), incarnation: Incarnation(4) },
     ];
     let permit = Permit {
-        group: GroupId(5),
+        group: RaftGroupId(5),
         epoch: PermitEpoch(6),
         candidate: ReplicaId(7),
         candidate_incarnation: Incarnation(8),
@@ -261,7 +261,7 @@ fn contradictory_or_malformed_envelopes_are_refused() {
     wrong_sender.from_replica = 13;
     assert!(matches!(decode(wrong_sender), Err(CodecError::Field(_))));
     let mut no_group = encode(&envelope(1));
-    no_group.group_id = 0;
+    no_group.raft_group_id = 0;
     assert!(matches!(decode(no_group), Err(CodecError::Field(_))));
     let mut groups = encode(&envelope(1));
     groups.message = vec![0x23; 1_000].into();

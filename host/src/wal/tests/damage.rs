@@ -158,7 +158,7 @@ fn recovery_finds_a_torn_record_in_the_middle_of_the_last_flush() {
     for recovered in [&seen, &log.recovered] {
         let cut = recovered.tail_truncation.as_ref().expect("the torn record and what follows it");
         assert!(cut.lost_flushed, "complete records follow: {cut:?}");
-        assert_eq!(recovered.groups[&GroupId(2)].entries.len(), 2);
+        assert_eq!(recovered.groups[&RaftGroupId(2)].entries.len(), 2);
     }
     assert_eq!(std::fs::metadata(&file).unwrap().len(), seen.tail_truncation.unwrap().valid_bytes);
     drop(log);

@@ -126,12 +126,12 @@ fn a_fetch_never_returns_corrupt_entries() {
     let mut log = Log::open(&log_path(&dir));
     log.persist(first(2));
     log.persist(PersistWrite { entries: entries(6..30, 6), ..write(2, 2) });
-    let fetch = WalRequest::Fetch { group: GroupId(2), from: LogIndex(6), to: LogIndex(30), max_bytes: u64::MAX };
+    let fetch = WalRequest::Fetch { group: RaftGroupId(2), from: LogIndex(6), to: LogIndex(30), max_bytes: u64::MAX };
     log.faults.inject(Fault::FlipRead);
     log.wal.submit([fetch]);
     log.wait_for(|notice| matches!(notice, WalNotice::Fetched { .. }));
     assert!(matches!(log.seen.last(), Some(WalNotice::Fetched { entries: None, .. })), "{:?}", log.seen.last());
-    let again = WalRequest::Fetch { group: GroupId(2), from: LogIndex(6), to: LogIndex(30), max_bytes: u64::MAX };
+    let again = WalRequest::Fetch { group: RaftGroupId(2), from: LogIndex(6), to: LogIndex(30), max_bytes: u64::MAX };
     log.faults.clear(Fault::FlipRead);
     log.seen.clear();
     log.wal.submit([again]);

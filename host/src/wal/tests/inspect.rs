@@ -31,7 +31,7 @@ fn inspection_matches_recovery_and_modifies_nothing() {
     let seen = inspect(&wal, &mark).unwrap();
     assert!(content(&wal) == before, "no file is modified, created or deleted");
     assert_eq!((seen.flushes_missing, &seen.tail_truncation), (0, &None));
-    let group = &seen.groups[&GroupId(7)];
+    let group = &seen.groups[&RaftGroupId(7)];
     assert_eq!((last_index(group), group.kv["checkpoint"].as_ref()), (8, &b"here"[..]));
     let opened = Log::open(&wal);
     assert_eq!(opened.group(7).entries, group.entries);

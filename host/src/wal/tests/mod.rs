@@ -109,7 +109,7 @@ impl Log {
     }
 
     fn group(&self, group: u64) -> &RecoveredGroup {
-        &self.recovered.groups[&GroupId(group)]
+        &self.recovered.groups[&RaftGroupId(group)]
     }
 }
 
@@ -122,7 +122,7 @@ fn entries(indexes: std::ops::Range<u64>, term: u64) -> Vec<Entry> {
 }
 
 fn write(group: u64, id: u64) -> PersistWrite {
-    PersistWrite { group: GroupId(group), id: PersistId(id), ..PersistWrite::default() }
+    PersistWrite { group: RaftGroupId(group), id: PersistId(id), ..PersistWrite::default() }
 }
 
 fn hard_state(term: u64, commit: u64) -> HardState {
@@ -392,7 +392,12 @@ fn entries_are_fetched_within_bounds_and_none_below_the_first() {
     log.persist(PersistWrite { compact_through: Some(LogIndex(9)), ..write(2, 3) });
     let mut fetch = |from: u64, to: u64, max_bytes: u64| {
         log.seen.clear();
-        log.wal.submit([WalRequest::Fetch { group: GroupId(2), from: LogIndex(from), to: LogIndex(to), max_bytes }]);
+        log.wal.submit([WalRequest::Fetch {
+            group: RaftGroupId(2),
+            from: LogIndex(from),
+            to: LogIndex(to),
+            max_bytes,
+        }]);
         log.wait_for(|notice| matches!(notice, WalNotice::Fetched { .. }));
         match log.seen.pop() {
             Some(WalNotice::Fetched { entries, .. }) => entries,
@@ -426,7 +431,7 @@ const CHILD_DIR: &str = "WAL_TEST_CHILD_DIR";
 fn child_that_is_killed_while_writing() {
     let Some(dir) = std::env::var_os(CHILD_DIR) else { return };
     let mut log = Log::open(Path::new(&dir));
-    let next = log.recovered.groups.get(&GroupId(2)).map_or(6, |group| last_index(group) + 1);
+    let next = log.recovered.groups.get(&RaftGroupId(2)).map_or(6, |group| last_index(group) + 1);
     if next == 6 {
         log.persist(first(2));
     }

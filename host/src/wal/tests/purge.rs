@@ -81,7 +81,8 @@ fn a_group_that_pins_an_old_file_is_asked_to_compact() {
     log.persist(first(3));
     log.persist(PersistWrite { entries: entries(6..60, 6), ..write(3, 6) });
     let mut next = fill(&mut log, &path, 2);
-    let asked = |notice: &WalNotice| matches!(notice, WalNotice::CompactionNeeded(groups) if *groups == [GroupId(3)]);
+    let asked =
+        |notice: &WalNotice| matches!(notice, WalNotice::CompactionNeeded(groups) if *groups == [RaftGroupId(3)]);
     let began = std::time::Instant::now();
     while !log.seen.iter().any(asked) {
         assert!(began.elapsed() < TIMEOUT, "compaction was never requested");
@@ -221,7 +222,7 @@ fn a_write_that_replaces_entries_waits_for_one_copy_and_not_for_a_whole_purge() 
     }
     disk.state.lock().resumed = true;
     disk.changed.notify_all();
-    log.wait_for(|notice| matches!(notice, WalNotice::Persisted { group: GroupId(2), id: PersistId(7), .. }));
+    log.wait_for(|notice| matches!(notice, WalNotice::Persisted { group: RaftGroupId(2), id: PersistId(7), .. }));
     let copied = disk.state.lock().before_the_write.unwrap();
     assert!(copied < 2 * PausedPurge::AFTER, "{copied} bytes were copied first");
 }

@@ -70,7 +70,7 @@ fn crash(path: &Path) -> TempDir {
 }
 
 fn last_index(recovered: &Recovered) -> u64 {
-    recovered.groups[&GroupId(2)].entries.last().map_or(0, |entry| entry.index)
+    recovered.groups[&RaftGroupId(2)].entries.last().map_or(0, |entry| entry.index)
 }
 
 fn files_with(path: &Path, part: &str) -> Vec<PathBuf> {

@@ -130,7 +130,7 @@ async fn bad_offsets_and_unknown_partitions_have_their_own_reasons() {
     for (topic, number, group, reason) in [
         ("nothing", 0, None, Reason::UnknownTopic),
         ("orders", 7, None, Reason::UnknownTopic),
-        ("orders", 0, Some(GroupId(99)), Reason::StaleIncarnation),
+        ("orders", 0, Some(RaftGroupId(99)), Reason::StaleIncarnation),
         ("or ders", 0, None, Reason::InvalidArgument),
     ] {
         let partition = PartitionRef { topic: topic.into(), partition: PartitionNo(number), group };

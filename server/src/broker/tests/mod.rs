@@ -66,12 +66,12 @@ fn node_with(limits: ClientLimits) -> Node {
     let dir = tempfile::tempdir().unwrap();
     let storage = Storage::open(StorageSettings { partitions: dir.path().join("p"), segment_bytes: 1 << 20 }).unwrap();
     let (storage, _) = storage.start(2, |_| {}).unwrap();
-    storage.open(GroupId(5));
+    storage.open(RaftGroupId(5));
     let assignment = Assignment {
         partition_count: 1,
         partitioner: quorate_proto::slot::Partitioner::Xxh3,
         recovered: false,
-        group: GroupId(5),
+        group: RaftGroupId(5),
         replica: ReplicaId(1),
         topic: "default/orders".into(),
         topic_id: TopicId(1),
@@ -83,7 +83,7 @@ fn node_with(limits: ClientLimits) -> Node {
         deleted: false,
         consumer_groups: Vec::new(),
     };
-    let view = Arc::new(PartitionView::new(assignment, GroupId(5), TailCacheBudget::new(1 << 20)));
+    let view = Arc::new(PartitionView::new(assignment, RaftGroupId(5), TailCacheBudget::new(1 << 20)));
     let views = Arc::new(PartitionViews::default());
     views.insert(&view);
     let clock = Arc::new(ManualClock::new(BootTime(1_000), LogTime(0)));
@@ -176,7 +176,7 @@ impl Node {
             digest: Default::default(),
         };
         self.view.append(std::slice::from_ref(&entry));
-        self.broker.backend.storage.append(GroupId(5), vec![entry], &self.view.storage_queue_bytes);
+        self.broker.backend.storage.append(RaftGroupId(5), vec![entry], &self.view.storage_queue_bytes);
         self.lead(prefix.end_offset().get());
     }
 

@@ -10,7 +10,7 @@ use metrics::{gauge, Gauge};
 use quorate_consensus::node::GroupLags;
 use quorate_host::telemetry::PartitionSeries;
 use quorate_proto::groups::GroupName;
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::time::LogTime;
 use tokio::sync::watch;
 
@@ -44,7 +44,7 @@ impl LagGauges {
 
 /// Sets the gauges from each sample, until the sender is dropped.
 pub async fn export_group_lag(mut samples: watch::Receiver<LagSample>, broker: Arc<Broker>) {
-    let mut exported = BTreeMap::<(GroupId, GroupName), LagGauges>::new();
+    let mut exported = BTreeMap::<(RaftGroupId, GroupName), LagGauges>::new();
     while samples.changed().await.is_ok() {
         let sample = samples.borrow_and_update().clone();
         let mut previous = std::mem::take(&mut exported);

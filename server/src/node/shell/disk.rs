@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quorate_consensus::space::BallastAction;
 use quorate_host::space::DiskSpaceSampler;
 use quorate_proto::control::DiskSpace;
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 
 use crate::node::recovery::WalVerdict;
 
@@ -21,7 +21,7 @@ pub struct DiskMonitor {
     /// The marker is to be removed once every replica has caught up.
     wal_suspect: bool,
     /// Storage IDs of files whose log was missing at startup.
-    orphaned_files: BTreeSet<GroupId>,
+    orphaned_files: BTreeSet<RaftGroupId>,
 }
 
 impl DiskMonitor {
@@ -57,7 +57,7 @@ impl DiskMonitor {
     }
 
     /// Removes the suspect marker. Returns the storage IDs of the files that are no longer needed.
-    pub fn trust_wal(&mut self) -> BTreeSet<GroupId> {
+    pub fn trust_wal(&mut self) -> BTreeSet<RaftGroupId> {
         tracing::info!("every replica caught up: the log is not suspect any more");
         self.wal_suspect = false;
         let _ = std::fs::remove_file(&self.suspect_marker);

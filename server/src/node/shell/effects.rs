@@ -5,7 +5,7 @@ use quorate_consensus::envelope::{Envelope, TrafficClass};
 use quorate_consensus::node::{NodeEffect, NodeEvent};
 use quorate_host::wal::WalRequest;
 use quorate_proto::control::OverloadLevel;
-use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::ids::{NodeId, RaftGroupId};
 
 use super::Shell;
 use crate::node::events::{ProcessEvent, ShellEvent};
@@ -139,7 +139,7 @@ impl Shell {
         self.transport.send_snapshot(node, envelope, parts);
     }
 
-    fn log_note(&self, group: GroupId, note: &Note) {
+    fn log_note(&self, group: RaftGroupId, note: &Note) {
         match note {
             Note::Elected(term) => {
                 tracing::info!(%group, %term, "elected leader");

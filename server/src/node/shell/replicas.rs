@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_consensus::node::effect::{AppliedEntry, View};
 use quorate_consensus::node::{NodeCore, NodeEvent};
 use quorate_proto::control::Assignment;
-use quorate_proto::ids::{GroupId, LogIndex, PersistId, ReplicaId, Term};
+use quorate_proto::ids::{LogIndex, PersistId, RaftGroupId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::ConfState;
 
@@ -43,9 +43,9 @@ struct HostedReplica {
 
 /// The replicas of one shard.
 pub struct HostedReplicas {
-    replicas: BTreeMap<GroupId, HostedReplica>,
+    replicas: BTreeMap<RaftGroupId, HostedReplica>,
     /// Storage IDs whose files are being deleted.
-    deleting: BTreeSet<GroupId>,
+    deleting: BTreeSet<RaftGroupId>,
     storage_ids: StorageIds,
     storage: StorageHandle,
     key_index: KeyIndex,
@@ -105,22 +105,22 @@ impl HostedReplicas {
     }
 
     /// The storage ID of the group's hosted replica.
-    pub fn storage_id(&self, group: GroupId) -> GroupId {
+    pub fn storage_id(&self, group: RaftGroupId) -> RaftGroupId {
         self.storage_ids.current(group)
     }
 
     /// The group of the hosted replica with this storage ID. `None` if that replica has been replaced.
-    pub fn group(&self, storage_id: GroupId) -> Option<GroupId> {
+    pub fn group(&self, storage_id: RaftGroupId) -> Option<RaftGroupId> {
         self.storage_ids.group(storage_id)
     }
 
     /// The read view of a hosted replica.
-    pub fn view(&self, group: GroupId) -> Option<&Arc<PartitionView>> {
+    pub fn view(&self, group: RaftGroupId) -> Option<&Arc<PartitionView>> {
         self.replicas.get(&group).map(|replica| &replica.view)
     }
 
     /// The metrics of a hosted replica.
-    pub fn metrics(&self, group: GroupId) -> Option<&PartitionMetrics> {
+    pub fn metrics(&self, group: RaftGroupId) -> Option<&PartitionMetrics> {
         self.replicas.get(&group).map(|replica| &replica.metrics)
     }
 
@@ -135,7 +135,7 @@ impl HostedReplicas {
     }
 
     /// The groups that are receiving a snapshot, with the bytes received so far.
-    pub fn incoming_snapshots(&self) -> impl Iterator<Item = (GroupId, u64)> + '_ {
+    pub fn incoming_snapshots(&self) -> impl Iterator<Item = (RaftGroupId, u64)> + '_ {
         self.incoming_snapshots.bytes().into_iter().filter_map(|(id, bytes)| Some((self.group(id)?, bytes)))
     }
 
@@ -169,12 +169,12 @@ impl HostedReplicas {
         self.replicas.insert(group, replica);
     }
 
-    fn hosts(&self, group: GroupId, replica: ReplicaId) -> bool {
+    fn hosts(&self, group: RaftGroupId, replica: ReplicaId) -> bool {
         self.replicas.get(&group).is_some_and(|hosted| hosted.view.assignment.replica == replica)
     }
 
     /// Deletes the data of a replica whose replacement has been promoted.
-    pub fn retire(&mut self, group: GroupId, replica: ReplicaId) {
+    pub fn retire(&mut self, group: RaftGroupId, replica: ReplicaId) {
         if self.hosts(group, replica) {
             if let Some(hosted) = self.replicas.remove(&group) {
                 self.views.remove(&hosted.view);
@@ -188,13 +188,13 @@ impl HostedReplicas {
     }
 
     /// The files of a retired replica are gone.
-    pub fn on_removed(&mut self, storage_id: GroupId) {
+    pub fn on_removed(&mut self, storage_id: RaftGroupId) {
         self.deleting.remove(&storage_id);
         self.storage_ids.on_removed(storage_id);
     }
 
     /// Adds applied entries to the tail cache and the segments. Returns an event if the storage queue is long.
-    pub fn append(&mut self, group: GroupId, entries: Vec<AppliedEntry>) -> Option<NodeEvent> {
+    pub fn append(&mut self, group: RaftGroupId, entries: Vec<AppliedEntry>) -> Option<NodeEvent> {
         let replica = self.replicas.get_mut(&group)?;
         replica.view.append(&entries);
         let queued = &replica.view.storage_queue_bytes;
@@ -207,7 +207,7 @@ impl HostedReplicas {
     }
 
     /// Shows readers a replica's new watermarks and role.
-    pub fn set_view(&mut self, group: GroupId, view: View) {
+    pub fn set_view(&mut self, group: RaftGroupId, view: View) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         replica.metrics.set_exported(&replica.view.assignment, !view.deleted);
         // A deleted topic gives up its name, because a new topic may take it.
@@ -220,14 +220,14 @@ impl HostedReplicas {
     }
 
     /// Moves the fence that readers check (protocol F1).
-    pub fn set_serve_until(&self, group: GroupId, until: BootTime) {
+    pub fn set_serve_until(&self, group: RaftGroupId, until: BootTime) {
         if let Some(replica) = self.replicas.get(&group) {
             replica.view.set_serve_until(until);
         }
     }
 
     /// Replaces a replica's files with a received snapshot.
-    pub fn install_snapshot(&self, group: GroupId, index: LogIndex, state: Bytes) {
+    pub fn install_snapshot(&self, group: RaftGroupId, index: LogIndex, state: Bytes) {
         if let Some(replica) = self.replicas.get(&group) {
             replica.view.clear_tail_cache();
         }
@@ -235,12 +235,12 @@ impl HostedReplicas {
     }
 
     /// The snapshot that was last built for the group, if it has this index.
-    pub fn built_snapshot(&self, group: GroupId, index: u64) -> Option<(Checkpoint, Vec<SnapshotFile>)> {
+    pub fn built_snapshot(&self, group: RaftGroupId, index: u64) -> Option<(Checkpoint, Vec<SnapshotFile>)> {
         self.replicas.get(&group)?.snapshot.as_ref().filter(|(checkpoint, _)| checkpoint.index == index).cloned()
     }
 
     /// Notes which files become obsolete once a WAL write is durable. `installs`: the write completes a snapshot.
-    pub fn on_persist(&mut self, group: GroupId, id: PersistId, installs: bool, puts: &[(&'static str, Bytes)]) {
+    pub fn on_persist(&mut self, group: RaftGroupId, id: PersistId, installs: bool, puts: &[(&'static str, Bytes)]) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         if installs {
             replica.install_write = Some(id);
@@ -251,7 +251,7 @@ impl HostedReplicas {
     }
 
     /// All WAL writes up to `id` are durable: deletes the files that they made obsolete. Returns the replica's group.
-    pub fn on_persisted(&mut self, storage_id: GroupId, id: PersistId) -> Option<GroupId> {
+    pub fn on_persisted(&mut self, storage_id: RaftGroupId, id: PersistId) -> Option<RaftGroupId> {
         let group = self.group(storage_id)?;
         if let Some(replica) = self.replicas.get_mut(&group) {
             if replica.install_write.take_if(|write| *write <= id).is_some() {
@@ -315,7 +315,7 @@ impl HostedReplicas {
 
     /// The lags of the consumer groups in the partitions that this node leads.
     pub fn sample_group_lag(&self, core: &NodeCore, now: BootTime) -> LagSample {
-        let sample = |(group, replica): (&GroupId, &HostedReplica)| {
+        let sample = |(group, replica): (&RaftGroupId, &HostedReplica)| {
             core.group_lags(*group, now).map(|lags| (Arc::clone(&replica.view), lags))
         };
         self.replicas.iter().filter_map(sample).collect()

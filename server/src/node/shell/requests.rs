@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_consensus::node::effect::{KeyReport, ProducerReport};
 use quorate_consensus::node::{NodeEvent, OffsetsReport};
-use quorate_proto::ids::{GroupId, Offset, Term, Ticket};
+use quorate_proto::ids::{Offset, RaftGroupId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 
@@ -18,14 +18,14 @@ use crate::read::catch_up::LatencySum;
 
 struct PendingPublish {
     reply: PublishReply,
-    group: GroupId,
+    group: RaftGroupId,
     arrived_at: BootTime,
     bytes: u64,
 }
 
 /// A publish that has been answered, for the metrics.
 pub struct AnsweredPublish {
-    pub group: GroupId,
+    pub group: RaftGroupId,
     pub latency: Duration,
     pub bytes: u64,
 }
@@ -156,7 +156,7 @@ mod tests {
         let mut requests = PendingRequests::default();
         let [(_, mut first), (ticket, mut second)] = [1, 2].map(|group| {
             let (reply, response) = oneshot::channel();
-            let event = requests.register(CoreRequest::ReadLatest { group: GroupId(group), reply }, BootTime::ZERO);
+            let event = requests.register(CoreRequest::ReadLatest { group: RaftGroupId(group), reply }, BootTime::ZERO);
             let NodeEvent::ReadEndOffset { ticket, .. } = event else { panic!("a read") };
             (ticket, response)
         });

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_host::clock::Clock;
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::time::BootTime;
 use tokio::sync::oneshot;
 
@@ -79,7 +79,7 @@ impl CatchUpReader {
     /// `Corrupt`, `BelowFirst`, or an I/O error.
     pub async fn read(
         &self,
-        group: GroupId,
+        group: RaftGroupId,
         offset: Offset,
         max: ReadLimit,
     ) -> Result<Option<BatchRead>, StorageError> {
@@ -98,7 +98,7 @@ impl CatchUpReader {
     }
 
     /// Guards the result of [`Self::read`] until it is certain to be sent.
-    pub fn unsent(&self, group: GroupId, found: &BatchRead) -> UnsentRead<'_> {
+    pub fn unsent(&self, group: RaftGroupId, found: &BatchRead) -> UnsentRead<'_> {
         UnsentRead { shared: &self.shared, group, next: Some(found.next) }
     }
 
@@ -110,7 +110,7 @@ impl CatchUpReader {
 
     /// The bytes that [`Self::read`] is expected to return however small the reservation is: one block.
     #[must_use]
-    pub fn min_read_bytes(&self, group: GroupId, offset: Offset) -> usize {
+    pub fn min_read_bytes(&self, group: RaftGroupId, offset: Offset) -> usize {
         self.shared.next_block(group, offset).and_then(|bytes| bytes.try_into().ok()).unwrap_or(LARGE_BLOCK_BYTES)
     }
 
@@ -128,13 +128,13 @@ impl CatchUpReader {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub async fn read_one(&self, group: GroupId, offset: Offset) -> Result<Option<BatchRead>, StorageError> {
+    pub async fn read_one(&self, group: RaftGroupId, offset: Offset) -> Result<Option<BatchRead>, StorageError> {
         self.read_on_thread(group, offset, 1.into(), true).await
     }
 
     async fn read_on_thread(
         &self,
-        group: GroupId,
+        group: RaftGroupId,
         offset: Offset,
         max: ReadLimit,
         one_off: bool,
@@ -162,7 +162,7 @@ impl CatchUpReader {
 #[must_use]
 pub struct UnsentRead<'a> {
     shared: &'a Shared,
-    group: GroupId,
+    group: RaftGroupId,
     next: Option<Offset>,
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::time::BootTime;
 
 use super::cache::BlockCache;
@@ -86,7 +86,7 @@ impl PlannedBlock {
 
 #[derive(Debug)]
 struct Reader {
-    group: GroupId,
+    group: RaftGroupId,
     /// The current block, followed by the read-ahead.
     plan: VecDeque<PlannedBlock>,
     /// The segment after the last planned block.
@@ -121,7 +121,7 @@ pub(super) struct Readers {
     cache: BlockCache<BlockId, Arc<Block>>,
     readers: HashMap<ReaderId, Reader>,
     /// Readers between two fetches, by the offset at which they will continue.
-    parked: BTreeSet<(GroupId, Offset, ReaderId)>,
+    parked: BTreeSet<(RaftGroupId, Offset, ReaderId)>,
     loading: HashSet<BlockId>,
     last_id: u64,
 }
@@ -156,18 +156,18 @@ impl Readers {
     }
 
     /// The readers parked at this offset, oldest first.
-    fn parked_at(&self, group: GroupId, offset: Offset) -> Range<'_, (GroupId, Offset, ReaderId)> {
+    fn parked_at(&self, group: RaftGroupId, offset: Offset) -> Range<'_, (RaftGroupId, Offset, ReaderId)> {
         self.parked.range((group, offset, ReaderId(0))..=(group, offset, ReaderId(u64::MAX)))
     }
 
-    fn first_parked_at(&self, group: GroupId, offset: Offset) -> Option<(GroupId, Offset, ReaderId)> {
+    fn first_parked_at(&self, group: RaftGroupId, offset: Offset) -> Option<(RaftGroupId, Offset, ReaderId)> {
         self.parked_at(group, offset).next().copied()
     }
 
     /// Serves the reader at this offset from the cache. Also returns its ID if it needs read-ahead.
     pub fn read_cached(
         &mut self,
-        group: GroupId,
+        group: RaftGroupId,
         offset: Offset,
         max: ReadLimit,
         now: BootTime,
@@ -180,12 +180,12 @@ impl Readers {
     }
 
     /// The next block of the reader parked at this offset, if known.
-    pub fn next_block(&self, group: GroupId, offset: Offset) -> Option<BlockId> {
+    pub fn next_block(&self, group: RaftGroupId, offset: Offset) -> Option<BlockId> {
         Some(self.readers.get(&self.first_parked_at(group, offset)?.2)?.plan.front()?.id)
     }
 
     /// Takes the reader that is parked at this offset, or creates one. The caller must park or remove it.
-    pub fn resume_or_create(&mut self, group: GroupId, offset: Offset, now: BootTime) -> ReaderId {
+    pub fn resume_or_create(&mut self, group: RaftGroupId, offset: Offset, now: BootTime) -> ReaderId {
         if let Some(entry) = self.first_parked_at(group, offset) {
             self.parked.remove(&entry);
             return entry.2;
@@ -194,7 +194,7 @@ impl Readers {
     }
 
     /// Creates a reader. The caller must park or remove it.
-    pub fn create(&mut self, group: GroupId, now: BootTime) -> ReaderId {
+    pub fn create(&mut self, group: RaftGroupId, now: BootTime) -> ReaderId {
         self.last_id += 1;
         let id = ReaderId(self.last_id);
         let reader =
@@ -227,7 +227,7 @@ impl Readers {
 
     /// Removes a reader whose response up to `next` was not sent. Among several it takes the newest, which has the
     /// least read-ahead.
-    pub fn withdraw(&mut self, group: GroupId, next: Offset) {
+    pub fn withdraw(&mut self, group: RaftGroupId, next: Offset) {
         if let Some(entry) = self.parked_at(group, next).next_back().copied() {
             self.parked.remove(&entry);
             self.remove(entry.2);
@@ -237,7 +237,7 @@ impl Readers {
     /// Removes the parked readers that have not fetched since `before`.
     pub fn remove_idle(&mut self, before: BootTime) {
         let idle =
-            |(_, _, id): &&(GroupId, Offset, ReaderId)| self.readers.get(id).is_some_and(|r| r.last_seen < before);
+            |(_, _, id): &&(RaftGroupId, Offset, ReaderId)| self.readers.get(id).is_some_and(|r| r.last_seen < before);
         for entry in self.parked.iter().filter(idle).copied().collect::<Vec<_>>() {
             self.parked.remove(&entry);
             self.remove(entry.2);
@@ -338,7 +338,7 @@ impl Readers {
     }
 
     /// The next thing to read ahead, into free cache space only. Call it again afterwards, or stop the read-ahead.
-    pub fn next_read_ahead(&mut self, id: ReaderId) -> Option<(GroupId, Need)> {
+    pub fn next_read_ahead(&mut self, id: ReaderId) -> Option<(RaftGroupId, Need)> {
         let need = self.plan_read_ahead(id);
         let reader = self.readers.get_mut(&id)?;
         reader.queued = need.is_some();

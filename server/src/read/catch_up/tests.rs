@@ -8,14 +8,14 @@ use bytes::Bytes;
 use quorate_consensus::node::effect::{AppliedEntry, StoredBatch};
 use quorate_host::clock::{ManualClock, SystemClock};
 use quorate_host::thread_io::disk_read_bytes;
-use quorate_proto::ids::{GroupId, LogIndex, Offset, Term};
+use quorate_proto::ids::{LogIndex, Offset, RaftGroupId, Term};
 use quorate_proto::time::{BootTime, LogTime};
 
 use super::readers::{Need, Readers};
 use super::*;
 use crate::storage::{BufferPool, SegmentView, Storage, StorageSettings};
 
-const GROUP: GroupId = GroupId(9);
+const GROUP: RaftGroupId = RaftGroupId(9);
 const BATCH: usize = 100_000;
 const MIB: u64 = 1 << 20;
 

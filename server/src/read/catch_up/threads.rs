@@ -7,7 +7,7 @@ use std::time::Duration;
 use metrics::{counter, gauge, Counter, Gauge};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_host::clock::Clock;
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::time::BootTime;
 use tokio::sync::oneshot;
 
@@ -26,7 +26,7 @@ const NICE: i32 = 10;
 
 /// A read that a fetch waits for. It is skipped if the caller has gone away.
 pub(super) struct ReadRequest {
-    pub group: GroupId,
+    pub group: RaftGroupId,
     pub offset: Offset,
     pub max: ReadLimit,
     /// The caller will not continue from there.
@@ -37,7 +37,7 @@ pub(super) struct ReadRequest {
 enum Job {
     Read(ReadRequest),
     ReadAhead(ReaderId),
-    Withdraw(GroupId, Offset),
+    Withdraw(RaftGroupId, Offset),
 }
 
 #[derive(Default)]
@@ -46,7 +46,7 @@ struct Jobs {
     /// Readers that need read-ahead. Each is queued at most once.
     ahead: VecDeque<ReaderId>,
     /// End offsets of responses that were not sent. They are handled first, so the list stays short.
-    withdrawn: Vec<(GroupId, Offset)>,
+    withdrawn: Vec<(RaftGroupId, Offset)>,
     sweep_at: BootTime,
     stop: bool,
 }
@@ -110,7 +110,7 @@ impl Shared {
     }
 
     /// Reads from the cache. Runs on a client thread, so it never waits for the lock.
-    pub fn read_cached(&self, group: GroupId, offset: Offset, max: ReadLimit) -> Option<BatchRead> {
+    pub fn read_cached(&self, group: RaftGroupId, offset: Offset, max: ReadLimit) -> Option<BatchRead> {
         let (found, ahead) = self.readers.try_lock()?.read_cached(group, offset, max, self.clock.now())?;
         self.metrics.hits.increment(1);
         self.read_ahead(ahead);
@@ -118,7 +118,7 @@ impl Shared {
     }
 
     /// The length of the first block that a read would return, if known. Never waits for the lock.
-    pub fn next_block(&self, group: GroupId, offset: Offset) -> Option<u64> {
+    pub fn next_block(&self, group: RaftGroupId, offset: Offset) -> Option<u64> {
         Some(self.readers.try_lock()?.next_block(group, offset)?.length())
     }
 
@@ -142,7 +142,7 @@ impl Shared {
     }
 
     /// Deferred to the reader threads, so that a client thread does not wait for the readers' lock.
-    pub fn withdraw(&self, group: GroupId, next: Offset) {
+    pub fn withdraw(&self, group: RaftGroupId, next: Offset) {
         self.jobs().withdrawn.push((group, next));
         self.work.notify_one();
     }
@@ -287,7 +287,7 @@ impl Shared {
     /// Reads a block. `None`: its segment has become invalid, and the storage must be asked again.
     fn load(
         &self,
-        group: GroupId,
+        group: RaftGroupId,
         segment: &SegmentView,
         id: BlockId,
         ahead: bool,
@@ -313,7 +313,7 @@ impl Shared {
 
     /// Reports damage (protocol B6), unless the segment was being deleted. Each round trip to the storage thread is a
     /// barrier: no client sees the error while cached blocks of the damaged files are still served.
-    fn report_damage(&self, group: GroupId, segment: &SegmentView, error: &StorageError) {
+    fn report_damage(&self, group: RaftGroupId, segment: &SegmentView, error: &StorageError) {
         let _ = self.storage.segment(group, segment.end);
         if segment.valid() && (matches!(error, StorageError::Corrupt { .. }) || error.is_missing()) {
             self.storage.report_damage(group, error.to_string());

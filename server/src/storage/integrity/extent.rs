@@ -7,7 +7,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use quorate_proto::ids::{GroupId, LogIndex, Offset};
+use quorate_proto::ids::{LogIndex, Offset, RaftGroupId};
 
 use crate::storage::checkpoint::Checkpoint;
 use crate::storage::error::StorageError;
@@ -20,8 +20,8 @@ use crate::storage::segment::writer::Segment;
 ///
 /// # Errors
 /// An I/O error.
-pub fn groups(partitions: &Path) -> Result<Vec<GroupId>, StorageError> {
-    Ok(list(partitions)?.iter().filter_map(|folder| number_of(folder)).map(GroupId).collect())
+pub fn groups(partitions: &Path) -> Result<Vec<RaftGroupId>, StorageError> {
+    Ok(list(partitions)?.iter().filter_map(|folder| number_of(folder)).map(RaftGroupId).collect())
 }
 
 /// The newest entry in a group's files after its checkpoint, or zero if there is none. `None` if part of that range is
@@ -31,7 +31,7 @@ pub fn groups(partitions: &Path) -> Result<Vec<GroupId>, StorageError> {
 /// An I/O error.
 pub fn newest_index(
     partitions: &Path,
-    group: GroupId,
+    group: RaftGroupId,
     checkpoint: Option<&Checkpoint>,
 ) -> Result<Option<LogIndex>, StorageError> {
     let dir = generation_dir(&group_dir(partitions, group), checkpoint.map_or(0, |c| c.generation));
@@ -54,7 +54,7 @@ pub fn newest_index(
 ///
 /// # Errors
 /// An I/O error.
-pub fn holds_entries(partitions: &Path, group: GroupId) -> Result<bool, StorageError> {
+pub fn holds_entries(partitions: &Path, group: RaftGroupId) -> Result<bool, StorageError> {
     for generation in list(&group_dir(partitions, group))?.into_iter().filter(|dir| number_of(dir).is_some()) {
         for path in segments(&generation)? {
             if begins_with_an_entry(&path).map_err(StorageError::io("cannot open", &path))? {

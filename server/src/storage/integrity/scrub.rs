@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use quorate_host::space::is_out_of_descriptors;
 use quorate_host::wal::{log_files, verify_file, LogDamage};
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 
 use super::checksums::{drop_page_cache, verify, ReadPacer};
 use super::verify::FlushedFiles;
@@ -45,16 +45,16 @@ const MAX_REQUESTS: usize = 64;
 pub struct Scrubber(SyncSender<Request>);
 
 /// A group to scrub, with its files. `None` selects the files of its last checkpoint.
-type Request = (GroupId, Option<Vec<SnapshotFile>>);
+type Request = (RaftGroupId, Option<Vec<SnapshotFile>>);
 
 impl Scrubber {
     /// Scrubs the group's checkpointed files as soon as possible.
-    pub fn request(&self, group: GroupId) {
+    pub fn request(&self, group: RaftGroupId) {
         let _ = self.0.try_send((group, None));
     }
 
     /// Scrubs these flushed files as soon as possible. They may extend beyond the last checkpoint.
-    pub fn request_flushed(&self, group: GroupId, flushed: &FlushedFiles) {
+    pub fn request_flushed(&self, group: RaftGroupId, flushed: &FlushedFiles) {
         let _ = self.0.try_send((group, Some(flushed.files())));
     }
 }
@@ -126,7 +126,7 @@ fn serve(storage: &StorageHandle, (group, files): Request, pacer: &mut ReadPacer
 /// stopped.
 fn pass(
     storage: &StorageHandle,
-    only: Option<GroupId>,
+    only: Option<RaftGroupId>,
     pacer: &mut ReadPacer,
     between: &dyn Fn(&mut ReadPacer),
 ) -> bool {
@@ -140,7 +140,7 @@ fn pass(
     true
 }
 
-fn scrub(storage: &StorageHandle, group: GroupId, file: &SnapshotFile, pacer: &mut ReadPacer) {
+fn scrub(storage: &StorageHandle, group: RaftGroupId, file: &SnapshotFile, pacer: &mut ReadPacer) {
     let mut check = || {
         drop_page_cache(&file.path);
         verify(&file.path, file.length, &mut |bytes| pacer.on_scrubbed(bytes))
@@ -181,12 +181,12 @@ fn scrub_log(wal: &Path, pacer: &mut ReadPacer) -> Option<LogDamage> {
     None
 }
 
-fn marker(partitions: &Path, group: GroupId) -> PathBuf {
+fn marker(partitions: &Path, group: RaftGroupId) -> PathBuf {
     group_dir(partitions, group).join(MARKER)
 }
 
 /// Records the damage for the next start. If this write fails, the damage is found again later.
-pub(crate) fn mark_damaged(partitions: &Path, group: GroupId, what: &str) {
+pub(crate) fn mark_damaged(partitions: &Path, group: RaftGroupId, what: &str) {
     let path = marker(partitions, group);
     let written = std::fs::write(&path, what).and_then(|()| File::open(&path)?.sync_all());
     if let Err(error) = written {
@@ -195,6 +195,6 @@ pub(crate) fn mark_damaged(partitions: &Path, group: GroupId, what: &str) {
 }
 
 /// The damage that was recorded for the group earlier, if any.
-pub fn damage_marker(partitions: &Path, group: GroupId) -> Option<String> {
+pub fn damage_marker(partitions: &Path, group: RaftGroupId) -> Option<String> {
     std::fs::read_to_string(marker(partitions, group)).ok()
 }

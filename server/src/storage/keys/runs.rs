@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_consensus::partition::{self, BlockName, KeyBlock};
 use quorate_proto::file_header::FileKind;
-use quorate_proto::ids::{GroupId, LogIndex};
+use quorate_proto::ids::{LogIndex, RaftGroupId};
 use quorate_proto::key_run::{BadKeyRun, KeyRun};
 
 use crate::storage::checkpoint::{Checkpoint, FileLength};
@@ -228,7 +228,7 @@ pub(crate) fn read_range(
 pub(crate) fn key_blocks(
     index: &KeyIndex,
     partitions: &Path,
-    group: GroupId,
+    group: RaftGroupId,
     checkpoint: &Checkpoint,
 ) -> Result<Vec<Arc<KeyBlock>>, StorageError> {
     let dir = generation_dir(&group_dir(partitions, group), checkpoint.generation);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use quorate_consensus::node::effect::AppliedEntry;
 use quorate_consensus::partition::Digest;
-use quorate_proto::ids::{GroupId, LogIndex, Offset, Term};
+use quorate_proto::ids::{LogIndex, Offset, RaftGroupId, Term};
 use quorate_proto::time::LogTime;
 
 use super::checkpoint::{Checkpoint, FileLength};
@@ -52,7 +52,7 @@ pub(super) struct PartitionFiles {
 
 impl PartitionFiles {
     /// Creates an empty partition. Leftovers of an earlier attempt are removed, except for an incoming snapshot.
-    pub fn create(partitions: &Path, group: GroupId, segment_bytes: u64) -> Result<Self, StorageError> {
+    pub fn create(partitions: &Path, group: RaftGroupId, segment_bytes: u64) -> Result<Self, StorageError> {
         let group_dir = group_dir(partitions, group);
         file::create_dir(&group_dir)?;
         for entry in list(&group_dir)?.into_iter().filter(|entry| !entry.ends_with(INCOMING)) {
@@ -82,7 +82,7 @@ impl PartitionFiles {
     /// key runs of entries after `covered`. Other generations stay until [`Self::remove_other_generations`].
     pub fn open_after(
         partitions: &Path,
-        group: GroupId,
+        group: RaftGroupId,
         checkpoint: Checkpoint,
         segment_bytes: u64,
         covered: LogIndex,
@@ -120,7 +120,7 @@ impl PartitionFiles {
     #[cfg(test)]
     pub fn open(
         partitions: &Path,
-        group: GroupId,
+        group: RaftGroupId,
         checkpoint: Checkpoint,
         segment_bytes: u64,
     ) -> Result<(Self, Vec<Bytes>), StorageError> {

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::tiering::JobId;
 
 use super::buffers::BufferPool;
@@ -31,7 +31,7 @@ pub enum SegmentId {
     /// A file.
     Local(u64),
     /// An object in the object store, which never changes.
-    Remote(GroupId, JobId),
+    Remote(RaftGroupId, JobId),
 }
 
 impl SegmentId {
@@ -51,7 +51,7 @@ pub struct BlockId {
 }
 
 impl BlockId {
-    pub(crate) fn remote(group: GroupId, object: JobId, positions: Range<u64>) -> Self {
+    pub(crate) fn remote(group: RaftGroupId, object: JobId, positions: Range<u64>) -> Self {
         Self { segment: SegmentId::Remote(group, object), begin: positions.start, end: positions.end }
     }
 

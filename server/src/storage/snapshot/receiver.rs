@@ -15,7 +15,7 @@ use quorate_host::transport::{
     ExistingParts, PartSource, SnapshotPart, SnapshotStaging, StagedSnapshot, BUSY, NOT_READY,
 };
 use quorate_proto::control::DiskSpace;
-use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::ids::{NodeId, RaftGroupId};
 
 use super::incremental::{self, ReusableSegments};
 use super::staging::{self, Staging, MANIFEST_PART};
@@ -57,7 +57,7 @@ pub struct SnapshotReceiver {
     limits: StagingLimits,
     transfers: IncomingTransfers,
     /// Groups for which reusing local segments has failed. They get full snapshots.
-    reuse_failed: Arc<Mutex<BTreeSet<GroupId>>>,
+    reuse_failed: Arc<Mutex<BTreeSet<RaftGroupId>>>,
 }
 
 /// Limits for incoming snapshots.
@@ -81,19 +81,19 @@ impl StagingLimits {
 
 /// The transfers in progress, at most one per replica.
 #[derive(Clone, Default)]
-pub struct IncomingTransfers(Arc<Mutex<BTreeMap<GroupId, Transfer>>>);
+pub struct IncomingTransfers(Arc<Mutex<BTreeMap<RaftGroupId, Transfer>>>);
 
 impl IncomingTransfers {
     /// The storage IDs that are receiving a snapshot, with the bytes received.
     #[must_use]
-    pub fn bytes(&self) -> Vec<(GroupId, u64)> {
+    pub fn bytes(&self) -> Vec<(RaftGroupId, u64)> {
         let active = self.0.lock();
         active.iter().map(|(storage_id, receiving)| (*storage_id, receiving.received.load(Ordering::Relaxed))).collect()
     }
 
     /// Reserves disk space for the remainder of a snapshot. On failure, returns the bytes that the other transfers
     /// need.
-    fn reserve(&self, storage_id: GroupId, missing: u64, free: u64) -> Result<(), u64> {
+    fn reserve(&self, storage_id: RaftGroupId, missing: u64, free: u64) -> Result<(), u64> {
         let mut active = self.0.lock();
         let others: u64 =
             active.iter().filter(|(other, _)| **other != storage_id).map(|(_, other)| other.missing()).sum();
@@ -110,7 +110,7 @@ impl IncomingTransfers {
 
     /// Claims the right to receive from the leader of `term`. `None`: another transfer is running. If its term is lower
     /// it is cancelled, and the next attempt succeeds.
-    fn try_acquire(&self, storage_id: GroupId, term: u64) -> Option<TransferGuard> {
+    fn try_acquire(&self, storage_id: RaftGroupId, term: u64) -> Option<TransferGuard> {
         let mut active = self.0.lock();
         if let Some(other) = active.get(&storage_id) {
             if other.term < term {
@@ -146,7 +146,7 @@ impl Transfer {
 
 /// The exclusive right to receive a snapshot for one replica.
 struct TransferGuard {
-    storage_id: GroupId,
+    storage_id: RaftGroupId,
     superseded: Arc<AtomicBool>,
     received: Arc<AtomicU64>,
     transfers: IncomingTransfers,
@@ -182,7 +182,7 @@ impl SnapshotReceiver {
     }
 
     /// The local segments that a snapshot need not send. Empty if the replica is damaged.
-    fn reusable_segments(&self, storage_id: GroupId) -> ReusableSegments {
+    fn reusable_segments(&self, storage_id: RaftGroupId) -> ReusableSegments {
         let reuse_failed = self.reuse_failed.lock().contains(&storage_id);
         (!reuse_failed).then(|| self.storage.reusable_segments(storage_id).ok()).flatten().unwrap_or_default()
     }
@@ -257,7 +257,7 @@ struct Incoming {
     storage: StorageHandle,
     throttle: ReadPacer,
     limits: StagingLimits,
-    reuse_failed: Arc<Mutex<BTreeSet<GroupId>>>,
+    reuse_failed: Arc<Mutex<BTreeSet<RaftGroupId>>>,
     /// Disk space has been reserved for the whole snapshot.
     fits: bool,
 }
@@ -346,11 +346,11 @@ mod tests {
 
     #[test]
     fn a_leader_of_a_higher_term_supersedes_a_running_transfer() {
-        let (transfers, group) = (IncomingTransfers::default(), GroupId(2));
+        let (transfers, group) = (IncomingTransfers::default(), RaftGroupId(2));
         let old = transfers.try_acquire(group, 5).expect("free");
         assert!(transfers.try_acquire(group, 5).is_none() && transfers.try_acquire(group, 4).is_none());
         assert!(!old.superseded.load(Ordering::Relaxed), "no higher term has asked");
-        assert!(transfers.try_acquire(GroupId(3), 1).is_some(), "another group");
+        assert!(transfers.try_acquire(RaftGroupId(3), 1).is_some(), "another group");
         assert!(transfers.try_acquire(group, 6).is_none(), "the old transfer is still writing");
         assert!(old.superseded.load(Ordering::Relaxed), "the old transfer is cancelled");
         drop(old);

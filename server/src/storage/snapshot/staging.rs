@@ -21,7 +21,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 
 use super::incremental::{self, ReusableSegments};
 use crate::storage::checkpoint::{Checkpoint, StoredSegment};
@@ -61,7 +61,7 @@ impl Staging {
     }
 
     /// Resumes this transfer if possible, and otherwise starts it. The group's current files are not touched.
-    pub fn begin(partitions: &Path, group: GroupId, transfer: &str) -> Result<Self, StorageError> {
+    pub fn begin(partitions: &Path, group: RaftGroupId, transfer: &str) -> Result<Self, StorageError> {
         let group_dir = group_dir(partitions, group);
         file::create_dir(&group_dir)?;
         let dir = group_dir.join(INCOMING);
@@ -319,7 +319,7 @@ fn keys_part(id: u64) -> String {
 /// Turns the result of [`Staging::finish`] into a new generation, and returns its checkpoint.
 pub(crate) fn commit(
     partitions: &Path,
-    group: GroupId,
+    group: RaftGroupId,
     complete: CompleteSnapshot,
 ) -> Result<Checkpoint, StorageError> {
     let CompleteSnapshot { mut checkpoint, shared } = complete;
@@ -379,14 +379,14 @@ fn unused_name(incoming: &Path) -> PathBuf {
 }
 
 /// Moves aside a committed generation that was never staged.
-pub(crate) fn abandon(partitions: &Path, group: GroupId, generation: u64) {
+pub(crate) fn abandon(partitions: &Path, group: RaftGroupId, generation: u64) {
     let dir = group_dir(partitions, group);
     // Best effort. The next start deletes anything that remains.
     let _ = std::fs::rename(generation_dir(&dir, generation), unused_name(&dir.join(INCOMING)));
 }
 
 /// The group's folders that were moved aside. This also works for a quarantined replica.
-pub(crate) fn abandoned_dirs(partitions: &Path, group: GroupId) -> Vec<PathBuf> {
+pub(crate) fn abandoned_dirs(partitions: &Path, group: RaftGroupId) -> Vec<PathBuf> {
     let prefix = format!("{INCOMING}.");
     let is_one = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix));
     // What cannot be listed now is deleted later.
@@ -453,7 +453,7 @@ mod tests {
     #[test]
     fn a_transfer_is_not_resumed_after_a_failed_flush() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (group, part, transfer) = (GroupId(2), "segment/1", "1 1 2 10 1");
+        let (group, part, transfer) = (RaftGroupId(2), "segment/1", "1 1 2 10 1");
         let mut staging = Staging::begin(folder.path(), group, transfer).expect("begun");
         // `/dev/null` accepts every write and fails every flush.
         let path = staging.dir.join(part_file(part).expect("a part"));

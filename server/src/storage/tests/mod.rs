@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_consensus::node::effect::{AppliedEntry, StoredBatch};
-use quorate_proto::ids::{GroupId, LogIndex, Offset, ReplicaId, Term};
+use quorate_proto::ids::{LogIndex, Offset, RaftGroupId, ReplicaId, Term};
 use quorate_proto::time::LogTime;
 
 use super::partition::PartitionFiles;
@@ -22,7 +22,7 @@ mod retention;
 mod snapshots;
 mod verify;
 
-const GROUP: GroupId = GroupId(9);
+const GROUP: RaftGroupId = RaftGroupId(9);
 
 /// Entry `index`, with one batch of `records` records from `base` on. The body starts with the base offset.
 fn entry(index: u64, base: u64, records: u64, body: usize) -> AppliedEntry {
@@ -285,7 +285,7 @@ fn the_thread_serves_earlier_appends_and_reports_checkpoints_and_snapshots() {
     let StorageNotice::SnapshotReady { to, files, .. } = next(&notices) else { panic!("a snapshot") };
     assert_eq!(to, ReplicaId(3));
     assert!(files.iter().all(|f| f.path.exists()));
-    assert!(matches!(handle.segment(GroupId(1), Offset(0)), Err(StorageError::UnknownGroup(1))));
+    assert!(matches!(handle.segment(RaftGroupId(1), Offset(0)), Err(StorageError::UnknownGroup(1))));
     handle.stop();
     thread.join().unwrap();
     assert!(matches!(handle.segment(GROUP, Offset(0)), Err(StorageError::Stopped)));

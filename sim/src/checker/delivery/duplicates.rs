@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_proto::ids::{GroupId, Offset, PartitionNo};
+use quorate_proto::ids::{Offset, PartitionNo, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -18,7 +18,7 @@ pub const NAME: &str = "no duplicates";
 /// A value appears twice, or a refused value appears.
 pub fn check(
     now: Instant,
-    group: GroupId,
+    group: RaftGroupId,
     log: &BTreeMap<Offset, Bytes>,
     refused: &BTreeSet<Bytes>,
 ) -> Result<(), Violation> {
@@ -61,9 +61,9 @@ mod tests {
         let log =
             |values: [&'static str; 2]| BTreeMap::from([(Offset(0), value(values[0])), (Offset(1), value(values[1]))]);
         let none = BTreeSet::new();
-        assert!(check(Instant(1), GroupId(2), &log(["a/1", "a/2"]), &none).is_ok());
-        assert!(check(Instant(1), GroupId(2), &log(["a/1", "a/1"]), &none).is_err());
-        assert!(check(Instant(1), GroupId(2), &log(["a/1", "a/2"]), &BTreeSet::from([value("a/2")])).is_err());
+        assert!(check(Instant(1), RaftGroupId(2), &log(["a/1", "a/2"]), &none).is_ok());
+        assert!(check(Instant(1), RaftGroupId(2), &log(["a/1", "a/1"]), &none).is_err());
+        assert!(check(Instant(1), RaftGroupId(2), &log(["a/1", "a/2"]), &BTreeSet::from([value("a/2")])).is_err());
         let first = (PartitionNo(0), Offset(3));
         assert!(check_receipt(Instant(1), &value("a/1"), first, (PartitionNo(0), Some(Offset(3)))).is_ok());
         assert!(check_receipt(Instant(1), &value("a/1"), first, (PartitionNo(0), None)).is_err());

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -27,7 +27,7 @@ pub enum ReportedOutcome {
 /// The first final outcome reported for each record, and when it was reported.
 #[derive(Debug, Default)]
 pub struct KeyOutcomes {
-    decided: BTreeMap<(GroupId, Bytes), (ReportedOutcome, Instant)>,
+    decided: BTreeMap<(RaftGroupId, Bytes), (ReportedOutcome, Instant)>,
 }
 
 impl KeyOutcomes {
@@ -38,7 +38,7 @@ impl KeyOutcomes {
     pub fn reported(
         &mut self,
         now: Instant,
-        group: GroupId,
+        group: RaftGroupId,
         value: &Bytes,
         (began, reported): (Instant, ReportedOutcome),
     ) -> Result<(), Violation> {
@@ -62,7 +62,7 @@ impl KeyOutcomes {
     ///
     /// # Errors
     /// A voided record is in the log, or a committed one is not at its reported offset.
-    pub fn check(&self, now: Instant, group: GroupId, log: &BTreeMap<Offset, Bytes>) -> Result<(), Violation> {
+    pub fn check(&self, now: Instant, group: RaftGroupId, log: &BTreeMap<Offset, Bytes>) -> Result<(), Violation> {
         let there: BTreeSet<&Bytes> = log.values().collect();
         for ((_, value), (reported, since)) in self.decided.iter().filter(|((of, _), _)| *of == group) {
             let kept = match reported {
@@ -83,7 +83,7 @@ impl KeyOutcomes {
 mod tests {
     use super::*;
 
-    const G: GroupId = GroupId(2);
+    const G: RaftGroupId = RaftGroupId(2);
     const AT: fn(u64) -> Instant = Instant;
 
     #[test]

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_proto::ids::{GroupId, NodeId, Offset};
+use quorate_proto::ids::{NodeId, Offset, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -46,12 +46,12 @@ pub struct Append {
 /// The completed reads of a run.
 #[derive(Debug, Default)]
 pub struct History {
-    reads: BTreeMap<GroupId, Vec<Read>>,
+    reads: BTreeMap<RaftGroupId, Vec<Read>>,
 }
 
 impl History {
     /// Records a completed read.
-    pub fn read(&mut self, group: GroupId, read: Read) {
+    pub fn read(&mut self, group: RaftGroupId, read: Read) {
         self.reads.entry(group).or_default().push(read);
     }
 
@@ -62,7 +62,7 @@ impl History {
     pub fn check(
         &self,
         now: Instant,
-        group: GroupId,
+        group: RaftGroupId,
         log: &BTreeMap<Offset, Bytes>,
         append: impl Fn(Offset, &Bytes) -> Append,
     ) -> Result<(), Violation> {
@@ -105,7 +105,7 @@ impl History {
 mod tests {
     use super::*;
 
-    const G: GroupId = GroupId(2);
+    const G: RaftGroupId = RaftGroupId(2);
 
     fn check(reads: &[(u64, u64, u64)], appends: &[(u64, Option<u64>)]) -> bool {
         let mut history = History::default();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -21,7 +21,7 @@ pub const NAME: &str = "per-producer order";
 /// If a value is not one of the application's.
 pub fn check(
     now: Instant,
-    group: GroupId,
+    group: RaftGroupId,
     log: &BTreeMap<Offset, Bytes>,
     raced: &BTreeSet<Bytes>,
 ) -> Result<(), Violation> {
@@ -45,7 +45,7 @@ mod tests {
     fn a_decreasing_sequence_is_a_violation_unless_two_producers_raced() {
         let value = |text: &'static str| Bytes::from_static(text.as_bytes());
         let log = BTreeMap::from([(Offset(0), value("a/2")), (Offset(1), value("b/1")), (Offset(2), value("a/1"))]);
-        assert!(check(Instant(1), GroupId(2), &log, &BTreeSet::new()).is_err());
-        assert!(check(Instant(1), GroupId(2), &log, &BTreeSet::from([value("a/2")])).is_ok());
+        assert!(check(Instant(1), RaftGroupId(2), &log, &BTreeSet::new()).is_err());
+        assert!(check(Instant(1), RaftGroupId(2), &log, &BTreeSet::from([value("a/2")])).is_ok());
     }
 }

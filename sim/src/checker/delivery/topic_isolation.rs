@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_proto::ids::{GroupId, Offset, TopicId};
+use quorate_proto::ids::{Offset, RaftGroupId, TopicId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -19,7 +19,7 @@ pub const NAME: &str = "re-created topics are isolated";
 pub fn check(
     now: Instant,
     topic: TopicId,
-    group: GroupId,
+    group: RaftGroupId,
     log: &BTreeMap<Offset, Bytes>,
     sent_to: &BTreeMap<Bytes, TopicId>,
 ) -> Result<(), Violation> {
@@ -42,7 +42,7 @@ mod tests {
         let value = Bytes::from_static(b"k1/1");
         let log = BTreeMap::from([(Offset(0), value.clone())]);
         let sent = |topic| BTreeMap::from([(value.clone(), TopicId(topic))]);
-        assert!(check(Instant(1), TopicId(2), GroupId(5), &log, &sent(2)).is_ok());
-        assert!(check(Instant(1), TopicId(2), GroupId(5), &log, &sent(1)).is_err());
+        assert!(check(Instant(1), TopicId(2), RaftGroupId(5), &log, &sent(2)).is_ok());
+        assert!(check(Instant(1), TopicId(2), RaftGroupId(5), &log, &sent(1)).is_err());
     }
 }

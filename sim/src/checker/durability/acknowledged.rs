@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -14,9 +14,9 @@ pub const NAME: &str = "no acknowledged record is lost";
 /// All acknowledged records, each with the time of its first acknowledgement.
 #[derive(Debug, Default)]
 pub struct AcknowledgedRecords {
-    by_offset: BTreeMap<(GroupId, Offset), (Bytes, Instant)>,
+    by_offset: BTreeMap<(RaftGroupId, Offset), (Bytes, Instant)>,
     /// Records that were acknowledged without an offset.
-    without_offset: BTreeMap<(GroupId, Bytes), Instant>,
+    without_offset: BTreeMap<(RaftGroupId, Bytes), Instant>,
 }
 
 impl AcknowledgedRecords {
@@ -27,7 +27,7 @@ impl AcknowledgedRecords {
     pub fn acknowledged(
         &mut self,
         now: Instant,
-        group: GroupId,
+        group: RaftGroupId,
         offset: Option<Offset>,
         value: &Bytes,
     ) -> Result<(), Violation> {
@@ -43,14 +43,14 @@ impl AcknowledgedRecords {
     }
 
     /// Returns a partition's acknowledged records with their offsets.
-    pub fn records(&self, group: GroupId) -> impl Iterator<Item = (Offset, &Bytes)> {
+    pub fn records(&self, group: RaftGroupId) -> impl Iterator<Item = (Offset, &Bytes)> {
         let range = (group, Offset::ZERO)..=(group, Offset(u64::MAX));
         self.by_offset.range(range).map(|((_, offset), (value, _))| (*offset, value))
     }
 
     /// When the record at `offset` was first acknowledged.
     #[must_use]
-    pub fn first_acknowledged_at(&self, group: GroupId, offset: Offset) -> Option<Instant> {
+    pub fn first_acknowledged_at(&self, group: RaftGroupId, offset: Offset) -> Option<Instant> {
         self.by_offset.get(&(group, offset)).map(|(_, at)| *at)
     }
 
@@ -58,7 +58,7 @@ impl AcknowledgedRecords {
     ///
     /// # Errors
     /// An acknowledged record is missing or at another offset.
-    pub fn check(&self, now: Instant, group: GroupId, log: &BTreeMap<Offset, Bytes>) -> Result<(), Violation> {
+    pub fn check(&self, now: Instant, group: RaftGroupId, log: &BTreeMap<Offset, Bytes>) -> Result<(), Violation> {
         for ((_, offset), (value, _)) in self.by_offset.iter().filter(|((of, _), _)| *of == group) {
             match log.get(offset) {
                 Some(found) if found == value => {}
@@ -83,7 +83,7 @@ impl AcknowledgedRecords {
 mod tests {
     use super::*;
 
-    const G: GroupId = GroupId(2);
+    const G: RaftGroupId = RaftGroupId(2);
 
     #[test]
     fn an_acknowledged_record_must_stay_at_its_offset() {

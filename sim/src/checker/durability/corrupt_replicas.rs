@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::ids::{NodeId, RaftGroupId};
 use quorate_proto::time::BootTime;
 
 use crate::checker::Violation;
@@ -15,17 +15,17 @@ pub const NAME: &str = "no corrupt replica serves";
 /// Replicas whose corruption was reported to their core.
 #[derive(Debug, Default)]
 pub struct CorruptReplicas {
-    corrupt: BTreeSet<(NodeId, GroupId)>,
+    corrupt: BTreeSet<(NodeId, RaftGroupId)>,
 }
 
 impl CorruptReplicas {
     /// Records that corruption of a replica was reported to the core.
-    pub fn reported(&mut self, node: NodeId, group: GroupId) {
+    pub fn reported(&mut self, node: NodeId, group: RaftGroupId) {
         self.corrupt.insert((node, group));
     }
 
     /// Records that the node opened a new replica of the group, or reopened this one.
-    pub fn opened(&mut self, node: NodeId, group: GroupId) {
+    pub fn opened(&mut self, node: NodeId, group: RaftGroupId) {
         self.corrupt.remove(&(node, group));
     }
 
@@ -45,9 +45,9 @@ impl CorruptReplicas {
         now: Instant,
         node: NodeId,
         clock: BootTime,
-        until: impl Fn(GroupId) -> BootTime,
+        until: impl Fn(RaftGroupId) -> BootTime,
     ) -> Result<(), Violation> {
-        let serves = |(_, group): &&(NodeId, GroupId)| until(*group) > clock;
+        let serves = |(_, group): &&(NodeId, RaftGroupId)| until(*group) > clock;
         match self.corrupt.iter().filter(|(of, _)| *of == node).find(serves) {
             Some((_, group)) => {
                 Err(Violation::new(NAME, now, format!("{node} serves {group} although it is known to be corrupt")))
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn a_corrupt_replica_may_not_serve_until_it_is_reopened() {
-        let (mut checker, node, group) = (CorruptReplicas::default(), NodeId(1), GroupId(2));
+        let (mut checker, node, group) = (CorruptReplicas::default(), NodeId(1), RaftGroupId(2));
         let serves = |checker: &CorruptReplicas| checker.check(Instant(1), node, BootTime(5), |_| BootTime(6)).is_ok();
         assert!(serves(&checker));
         checker.reported(node, group);

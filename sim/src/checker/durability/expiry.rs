@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 use quorate_proto::time::LogTime;
 
 use crate::checker::Violation;
@@ -20,7 +20,7 @@ const TOLERANCE: Duration = Duration::from_secs(40);
 ///
 /// # Errors
 /// The log time is not close to any trusted clock.
-pub fn log_time(now: Instant, group: GroupId, time: LogTime, trusted: &[i64]) -> Result<(), Violation> {
+pub fn log_time(now: Instant, group: RaftGroupId, time: LogTime, trusted: &[i64]) -> Result<(), Violation> {
     let near = |offset_us: &i64| {
         let true_time = now.wall(*offset_us);
         true_time.since(time).max(time.since(true_time)) <= TOLERANCE
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn log_time_must_be_close_to_a_trusted_clock() {
         let (now, hour) = (Instant(20_000_000_000), 3_600_000_000);
-        let check = |offset_us, trusted: &[i64]| log_time(now, GroupId(2), now.wall(offset_us), trusted).is_ok();
+        let check = |offset_us, trusted: &[i64]| log_time(now, RaftGroupId(2), now.wall(offset_us), trusted).is_ok();
         assert!(check(-2_000_000, &[0]) && check(25 * hour, &[0, 25 * hour]));
         assert!(!check(25 * hour, &[0]) && !check(-26 * hour, &[0]));
         assert!(check_expired(now, "a key", true).is_ok() && check_expired(now, "a key", false).is_err());

@@ -2,7 +2,7 @@
 //!
 //! The checker inspects the disks at the instant of the acknowledgement. It does not trust append responses.
 
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, Offset, Term};
+use quorate_proto::ids::{LogIndex, NodeId, Offset, RaftGroupId, Term};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -14,7 +14,7 @@ pub const NAME: &str = "acknowledged records are on a majority";
 #[derive(Clone, Copy, Debug)]
 pub struct Acknowledged {
     /// The partition.
-    pub group: GroupId,
+    pub group: RaftGroupId,
     /// The acknowledging node.
     pub node: NodeId,
     /// First offset acknowledged.
@@ -57,7 +57,7 @@ mod tests {
     #[test]
     fn one_disk_of_three_or_another_term_is_a_violation() {
         let good = Acknowledged {
-            group: GroupId(2),
+            group: RaftGroupId(2),
             node: NodeId(1),
             offset: Offset(4),
             epoch: Term(3),

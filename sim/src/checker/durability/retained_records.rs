@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_proto::ids::{GroupId, NodeId, Offset};
+use quorate_proto::ids::{NodeId, Offset, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -18,7 +18,7 @@ pub const NAME: &str = "retained records are readable";
 /// A record is missing or differs.
 pub fn check(
     now: Instant,
-    group: GroupId,
+    group: RaftGroupId,
     node: NodeId,
     (low, high): (Offset, Offset),
     held: &[(Offset, Bytes)],
@@ -47,7 +47,8 @@ mod tests {
         let value = |n: u64| Bytes::from(vec![u8::try_from(n).expect("small")]);
         let log: BTreeMap<Offset, Bytes> = (0..6).map(|n| (Offset(n), value(n))).collect();
         let held: Vec<_> = (2..6).map(|n| (Offset(n), value(n))).collect();
-        let check = |low, held: &[_]| check(Instant(1), GroupId(2), NodeId(1), (Offset(low), Offset(6)), held, &log);
+        let check =
+            |low, held: &[_]| check(Instant(1), RaftGroupId(2), NodeId(1), (Offset(low), Offset(6)), held, &log);
         assert!(check(2, &held).is_ok() && check(4, &held).is_ok());
         assert!(check(1, &held).is_err(), "1 is gone");
         assert!(check(2, &held[..3]).is_err(), "5 is missing");

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -18,7 +18,7 @@ pub const NAME: &str = "acknowledged records are still stored";
 /// A record is on fewer than a majority of the `members`.
 pub fn check<'a>(
     now: Instant,
-    group: GroupId,
+    group: RaftGroupId,
     acknowledged: impl Iterator<Item = (Offset, &'a Bytes)>,
     disks: &[BTreeMap<Offset, Bytes>],
     members: usize,
@@ -43,7 +43,7 @@ mod tests {
         let value = Bytes::from_static(b"a/1");
         let (full, empty) = (BTreeMap::from([(Offset(0), value.clone())]), BTreeMap::new());
         let ask = |disks: &[BTreeMap<Offset, Bytes>]| {
-            check(Instant(1), GroupId(2), [(Offset(0), &value)].into_iter(), disks, 3).is_ok()
+            check(Instant(1), RaftGroupId(2), [(Offset(0), &value)].into_iter(), disks, 3).is_ok()
         };
         assert!(ask(&[full.clone(), full.clone()]));
         assert!(!ask(&[full, empty]));

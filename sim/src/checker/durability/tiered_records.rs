@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use quorate_consensus::partition::{Partition, RemoteLog};
-use quorate_proto::ids::{GroupId, NodeId, Offset};
+use quorate_proto::ids::{NodeId, Offset, RaftGroupId};
 use quorate_proto::internal::Extent;
 use quorate_proto::tiering::ObjectName;
 
@@ -27,14 +27,14 @@ pub const CATCHES_UP: &str = "the bucket catches up";
 #[derive(Debug, Default)]
 pub struct TieredRecords {
     /// The newest remote log that any replica has applied.
-    committed: BTreeMap<GroupId, RemoteLog>,
+    committed: BTreeMap<RaftGroupId, RemoteLog>,
     /// All objects ever written, including the deleted ones.
-    written: BTreeSet<(GroupId, ObjectName)>,
+    written: BTreeSet<(RaftGroupId, ObjectName)>,
 }
 
 impl TieredRecords {
     /// Records a replica's remote log. Returns true if it is newer than any before.
-    pub fn applied(&mut self, group: GroupId, log: &RemoteLog) -> bool {
+    pub fn applied(&mut self, group: RaftGroupId, log: &RemoteLog) -> bool {
         let committed = self.committed.entry(group).or_default();
         let is_newer = log.version() > committed.version();
         if is_newer {
@@ -47,7 +47,7 @@ impl TieredRecords {
     ///
     /// # Errors
     /// Its name has been used before.
-    pub fn wrote(&mut self, now: Instant, group: GroupId, name: ObjectName) -> Result<(), Violation> {
+    pub fn wrote(&mut self, now: Instant, group: RaftGroupId, name: ObjectName) -> Result<(), Violation> {
         if self.written.insert((group, name)) {
             return Ok(());
         }
@@ -58,7 +58,13 @@ impl TieredRecords {
     ///
     /// # Errors
     /// An object is missing or has the wrong records.
-    pub fn check_bucket(&self, now: Instant, group: GroupId, folder: &Folder, log: &Offsets) -> Result<(), Violation> {
+    pub fn check_bucket(
+        &self,
+        now: Instant,
+        group: RaftGroupId,
+        folder: &Folder,
+        log: &Offsets,
+    ) -> Result<(), Violation> {
         let committed = self.committed.get(&group).map(RemoteLog::extents).unwrap_or_default();
         read(group, committed, folder, log)
             .map_err(|what| Violation::new(READABLE, now, format!("{group}: {what}")))?;
@@ -72,7 +78,7 @@ impl TieredRecords {
     }
 }
 
-fn read(group: GroupId, extents: &[Extent], folder: &Folder, log: &Offsets) -> Result<(), String> {
+fn read(group: RaftGroupId, extents: &[Extent], folder: &Folder, log: &Offsets) -> Result<(), String> {
     let mut next = extents.first().map_or(0, |first| first.base);
     for segment in folder.segments(extents)? {
         let Some(Object::Segment(records)) = folder.objects.get(&segment.name()) else {
@@ -93,7 +99,7 @@ fn read(group: GroupId, extents: &[Extent], folder: &Folder, log: &Offsets) -> R
 /// An offset is in neither.
 pub fn check_replica(
     now: Instant,
-    (group, node): (GroupId, NodeId),
+    (group, node): (RaftGroupId, NodeId),
     retained: Range<Offset>,
     remote: &[Extent],
     local: Range<Offset>,
@@ -111,7 +117,7 @@ pub fn check_replica(
 ///
 /// # Errors
 /// A record is not uploaded, the newest manifest is outdated, or an orphan remains.
-pub fn check_caught_up(now: Instant, group: GroupId, state: &Partition, folder: &Folder) -> Result<(), Violation> {
+pub fn check_caught_up(now: Instant, group: RaftGroupId, state: &Partition, folder: &Folder) -> Result<(), Violation> {
     let violation = |what: String| Violation::new(CATCHES_UP, now, format!("{group}: {what}"));
     let (name, manifest) = folder.newest_manifest().ok_or_else(|| violation("there is no manifest".to_owned()))?;
     let uploaded = manifest.low_watermark..manifest.end;
@@ -133,7 +139,7 @@ mod tests {
     use super::*;
 
     const NOW: Instant = Instant(1);
-    const GROUP: GroupId = GroupId(2);
+    const GROUP: RaftGroupId = RaftGroupId(2);
 
     #[test]
     fn an_offset_that_is_neither_uploaded_nor_local_is_a_violation() {

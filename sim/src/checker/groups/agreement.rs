@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_consensus::partition::OffsetStore;
-use quorate_proto::ids::{GroupId, LogIndex, NodeId};
+use quorate_proto::ids::{LogIndex, NodeId, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -15,7 +15,7 @@ pub const NAME: &str = "replicas agree on groups";
 /// The offset store by applied index.
 #[derive(Debug, Default)]
 pub struct Stores {
-    seen: BTreeMap<GroupId, BTreeMap<LogIndex, (OffsetStore, NodeId)>>,
+    seen: BTreeMap<RaftGroupId, BTreeMap<LogIndex, (OffsetStore, NodeId)>>,
 }
 
 impl Stores {
@@ -26,7 +26,7 @@ impl Stores {
     pub fn at(
         &mut self,
         now: Instant,
-        partition: GroupId,
+        partition: RaftGroupId,
         node: NodeId,
         index: LogIndex,
         store: &OffsetStore,

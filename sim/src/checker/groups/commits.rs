@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_proto::groups::OffsetSet;
-use quorate_proto::ids::{GroupEpoch, GroupId, Offset};
+use quorate_proto::ids::{GroupEpoch, Offset, RaftGroupId};
 use quorate_proto::v1;
 
 use super::{acknowledged, first_missing, progress, Committed, Cursor};
@@ -70,7 +70,7 @@ impl Commits {
     ///
     /// # Errors
     /// It lacks a part of an acknowledged commit.
-    pub fn check(&self, now: Instant, partition: GroupId, state: &Committed) -> Result<(), Violation> {
+    pub fn check(&self, now: Instant, partition: RaftGroupId, state: &Committed) -> Result<(), Violation> {
         let none = v1::Progress::default();
         for (cursor, ledger) in self.ledgers.iter().filter(|(cursor, _)| cursor.partition == partition) {
             let stored = state.groups.get(&cursor.group).map_or(&none, progress);

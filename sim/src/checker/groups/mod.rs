@@ -18,7 +18,7 @@ use std::fmt;
 use quorate_consensus::directory::{ConsumerGroups, Directory, Topic};
 use quorate_consensus::partition::Partition;
 use quorate_proto::groups::{GroupName, OffsetSet};
-use quorate_proto::ids::{GroupEpoch, GroupId, LogIndex, MemberId, NodeId, Offset, PartitionNo};
+use quorate_proto::ids::{GroupEpoch, LogIndex, MemberId, NodeId, Offset, PartitionNo, RaftGroupId};
 use quorate_proto::internal::GroupOffsetsState;
 use quorate_proto::v1;
 
@@ -29,7 +29,7 @@ use crate::time::Instant;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cursor {
     /// The partition's Raft group.
-    pub partition: GroupId,
+    pub partition: RaftGroupId,
     /// The consumer group.
     pub group: GroupName,
 }
@@ -71,7 +71,7 @@ pub struct GroupCheckers {
     /// The members that may lose their session.
     pub stability: stability::Sessions,
     /// The newest state of each partition on any replica.
-    newest: BTreeMap<GroupId, Committed>,
+    newest: BTreeMap<RaftGroupId, Committed>,
     /// The newest directory on any observer.
     directory: (LogIndex, ConsumerGroups),
 }
@@ -84,7 +84,7 @@ impl GroupCheckers {
     pub fn on_state(
         &mut self,
         now: Instant,
-        (partition, node): (GroupId, NodeId),
+        (partition, node): (RaftGroupId, NodeId),
         state: &Partition,
         until_consumed: bool,
     ) -> Result<(), Violation> {

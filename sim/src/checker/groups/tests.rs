@@ -16,7 +16,7 @@ const NOW: Instant = Instant(10);
 const TOPIC: TopicId = TopicId(1);
 
 fn cursor() -> Cursor {
-    Cursor { partition: GroupId(2), group: "billing".parse().unwrap() }
+    Cursor { partition: RaftGroupId(2), group: "billing".parse().unwrap() }
 }
 
 /// A group with these members, whose only partition belongs to `owner`.
@@ -39,12 +39,12 @@ fn group(members: &[u128], owner: u128) -> ConsumerGroup {
 #[test]
 fn different_stores_at_one_index_are_a_violation() {
     let (mut stores, mut store) = (agreement::Stores::default(), OffsetStore::default());
-    assert_eq!(stores.at(NOW, GroupId(2), NodeId(1), LogIndex(5), &store), Ok(true));
-    assert_eq!(stores.at(NOW, GroupId(2), NodeId(2), LogIndex(5), &store), Ok(false));
+    assert_eq!(stores.at(NOW, RaftGroupId(2), NodeId(1), LogIndex(5), &store), Ok(true));
+    assert_eq!(stores.at(NOW, RaftGroupId(2), NodeId(2), LogIndex(5), &store), Ok(false));
     let operation = OffsetsOperation { kind: Some(Kind::HistoryBytes(7)), principal: String::new() };
     let log = LogBounds { low: Offset::ZERO, high: Offset::ZERO, time: LogTime::ZERO };
     store.apply::<Production>(&operation, log).unwrap();
-    assert!(stores.at(NOW, GroupId(2), NodeId(3), LogIndex(5), &store).is_err());
+    assert!(stores.at(NOW, RaftGroupId(2), NodeId(3), LogIndex(5), &store).is_err());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::ids::{GroupId, NodeId, Term};
+use quorate_proto::ids::{NodeId, RaftGroupId, Term};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -13,7 +13,7 @@ pub const NAME: &str = "one leader per term";
 /// Leaders by term.
 #[derive(Debug, Default)]
 pub struct Election {
-    leaders: BTreeMap<(GroupId, Term), NodeId>,
+    leaders: BTreeMap<(RaftGroupId, Term), NodeId>,
 }
 
 impl Election {
@@ -21,7 +21,7 @@ impl Election {
     ///
     /// # Errors
     /// Another node was elected in the same term.
-    pub fn elected(&mut self, now: Instant, group: GroupId, node: NodeId, term: Term) -> Result<(), Violation> {
+    pub fn elected(&mut self, now: Instant, group: RaftGroupId, node: NodeId, term: Term) -> Result<(), Violation> {
         let first = *self.leaders.entry((group, term)).or_insert(node);
         if first == node {
             return Ok(());
@@ -43,8 +43,8 @@ mod tests {
     #[test]
     fn two_leaders_of_one_term_are_a_violation() {
         let mut election = Election::default();
-        assert!(election.elected(Instant(1), GroupId(2), NodeId(1), Term(4)).is_ok());
-        assert!(election.elected(Instant(2), GroupId(2), NodeId(1), Term(4)).is_ok());
-        assert!(election.elected(Instant(3), GroupId(2), NodeId(2), Term(4)).is_err());
+        assert!(election.elected(Instant(1), RaftGroupId(2), NodeId(1), Term(4)).is_ok());
+        assert!(election.elected(Instant(2), RaftGroupId(2), NodeId(1), Term(4)).is_ok());
+        assert!(election.elected(Instant(3), RaftGroupId(2), NodeId(2), Term(4)).is_err());
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_proto::ids::{GroupId, NodeId, Term};
+use quorate_proto::ids::{NodeId, RaftGroupId, Term};
 use quorate_proto::time::BootTime;
 
 use crate::checker::Violation;
@@ -19,12 +19,12 @@ pub const NAME: &str = "no reads from a fenced leader";
 /// The newest timestamp of each leader that each replica has handled.
 #[derive(Debug, Default)]
 pub struct QuorumContact {
-    handled: BTreeMap<(GroupId, NodeId, Term), BTreeMap<NodeId, BootTime>>,
+    handled: BTreeMap<(RaftGroupId, NodeId, Term), BTreeMap<NodeId, BootTime>>,
 }
 
 impl QuorumContact {
     /// Records that `by` handled a message that `leader` sent in `term` at its clock reading `stamp`.
-    pub fn handled(&mut self, group: GroupId, leader: NodeId, term: Term, by: NodeId, stamp: BootTime) {
+    pub fn handled(&mut self, group: RaftGroupId, leader: NodeId, term: Term, by: NodeId, stamp: BootTime) {
         let known = self.handled.entry((group, leader, term)).or_default().entry(by).or_default();
         *known = stamp.max(*known);
     }
@@ -37,7 +37,7 @@ impl QuorumContact {
     pub fn check_response(
         &self,
         now: Instant,
-        group: GroupId,
+        group: RaftGroupId,
         (node, term): (NodeId, Option<Term>),
         at: BootTime,
         fence: Duration,
@@ -65,7 +65,7 @@ mod tests {
     #[test]
     fn a_response_needs_a_majority_of_timestamps_within_the_fence_window() {
         let mut contact = QuorumContact::default();
-        let (group, leader, fence) = (GroupId(2), NodeId(1), Duration::from_millis(1_200));
+        let (group, leader, fence) = (RaftGroupId(2), NodeId(1), Duration::from_millis(1_200));
         let at = |ms: u64| BootTime(ms * 1_000_000);
         let voters = [vec![NodeId(1), NodeId(2), NodeId(3)]];
         let ask = |contact: &QuorumContact, ms| {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::ids::{NodeId, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -17,7 +17,7 @@ const DETECTION_TIME: Duration = Duration::from_millis(2_500);
 ///
 /// # Errors
 /// The observers should have detected that.
-pub fn check(now: Instant, group: GroupId, to: NodeId, stopped_for: Duration) -> Result<(), Violation> {
+pub fn check(now: Instant, group: RaftGroupId, to: NodeId, stopped_for: Duration) -> Result<(), Violation> {
     if stopped_for <= DETECTION_TIME {
         return Ok(());
     }
@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn only_an_undetectable_pause_is_allowed() {
-        let judge = |stopped_for| check(Instant(0), GroupId(2), NodeId(1), stopped_for);
+        let judge = |stopped_for| check(Instant(0), RaftGroupId(2), NodeId(1), stopped_for);
         assert!(judge(Duration::ZERO).is_ok() && judge(DETECTION_TIME).is_ok());
         assert!(judge(DETECTION_TIME + Duration::from_millis(1)).is_err());
     }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::ids::{NodeId, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -18,7 +18,7 @@ const MAX_HOLD: Duration = Duration::from_millis(1_200);
 ///
 /// # Errors
 /// The time exceeds the handoff timeout.
-pub fn check(now: Instant, node: NodeId, group: GroupId, held: Duration) -> Result<(), Violation> {
+pub fn check(now: Instant, node: NodeId, group: RaftGroupId, held: Duration) -> Result<(), Violation> {
     if held <= MAX_HOLD {
         return Ok(());
     }
@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     fn a_second_and_a_tick_are_allowed() {
-        let check = |held| check(Instant(0), NodeId(1), GroupId(2), held);
+        let check = |held| check(Instant(0), NodeId(1), RaftGroupId(2), held);
         assert!(check(MAX_HOLD).is_ok() && check(MAX_HOLD + Duration::from_millis(1)).is_err());
     }
 }

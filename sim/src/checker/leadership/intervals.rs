@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::ids::{GroupId, NodeId, Term};
+use quorate_proto::ids::{NodeId, RaftGroupId, Term};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -12,8 +12,8 @@ use crate::time::Instant;
 #[derive(Debug)]
 pub struct ExclusiveIntervals {
     name: &'static str,
-    held: BTreeMap<GroupId, BTreeMap<NodeId, (Instant, Term)>>,
-    newest: BTreeMap<GroupId, Term>,
+    held: BTreeMap<RaftGroupId, BTreeMap<NodeId, (Instant, Term)>>,
+    newest: BTreeMap<RaftGroupId, Term>,
 }
 
 impl ExclusiveIntervals {
@@ -30,7 +30,7 @@ impl ExclusiveIntervals {
     pub fn update(
         &mut self,
         now: Instant,
-        group: GroupId,
+        group: RaftGroupId,
         node: NodeId,
         term: Term,
         until: Instant,
@@ -63,13 +63,13 @@ impl ExclusiveIntervals {
 
     /// Returns true if `node` was a holder at the last update.
     #[must_use]
-    pub fn holds(&self, group: GroupId, node: NodeId) -> bool {
+    pub fn holds(&self, group: RaftGroupId, node: NodeId) -> bool {
         self.held.get(&group).is_some_and(|held| held.contains_key(&node))
     }
 
     /// Returns the current holder.
     #[must_use]
-    pub fn holder(&self, now: Instant, group: GroupId) -> Option<NodeId> {
+    pub fn holder(&self, now: Instant, group: RaftGroupId) -> Option<NodeId> {
         self.held.get(&group)?.iter().find(|(_, (end, _))| *end > now).map(|(node, _)| *node)
     }
 }
@@ -82,20 +82,23 @@ mod tests {
     fn overlapping_intervals_are_a_violation_and_consecutive_ones_are_not() {
         let (a, b) = (NodeId(1), NodeId(2));
         let mut intervals = ExclusiveIntervals::new("test");
-        assert!(intervals.update(Instant(10), GroupId(2), a, Term(1), Instant(20)).is_ok());
-        assert!(intervals.update(Instant(19), GroupId(2), b, Term(2), Instant(30)).is_err());
-        assert!(intervals.update(Instant(20), GroupId(2), b, Term(2), Instant(30)).is_ok());
-        assert!(intervals.update(Instant(31), GroupId(2), a, Term(1), Instant(40)).is_err(), "an old term came back");
+        assert!(intervals.update(Instant(10), RaftGroupId(2), a, Term(1), Instant(20)).is_ok());
+        assert!(intervals.update(Instant(19), RaftGroupId(2), b, Term(2), Instant(30)).is_err());
+        assert!(intervals.update(Instant(20), RaftGroupId(2), b, Term(2), Instant(30)).is_ok());
+        assert!(
+            intervals.update(Instant(31), RaftGroupId(2), a, Term(1), Instant(40)).is_err(),
+            "an old term came back"
+        );
     }
 
     #[test]
     fn an_interval_ends_on_release_or_process_exit() {
         let (a, b) = (NodeId(1), NodeId(2));
         let mut intervals = ExclusiveIntervals::new("test");
-        assert!(intervals.update(Instant(10), GroupId(2), a, Term(1), Instant(90)).is_ok());
-        assert!(intervals.update(Instant(11), GroupId(2), a, Term(1), Instant(0)).is_ok());
-        assert!(intervals.update(Instant(12), GroupId(2), b, Term(2), Instant(90)).is_ok());
+        assert!(intervals.update(Instant(10), RaftGroupId(2), a, Term(1), Instant(90)).is_ok());
+        assert!(intervals.update(Instant(11), RaftGroupId(2), a, Term(1), Instant(0)).is_ok());
+        assert!(intervals.update(Instant(12), RaftGroupId(2), b, Term(2), Instant(90)).is_ok());
         intervals.release_all(b);
-        assert!(intervals.update(Instant(13), GroupId(2), a, Term(3), Instant(90)).is_ok());
+        assert!(intervals.update(Instant(13), RaftGroupId(2), a, Term(3), Instant(90)).is_ok());
     }
 }

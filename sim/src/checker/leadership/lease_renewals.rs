@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::ids::{GroupId, NodeId, Term};
+use quorate_proto::ids::{NodeId, RaftGroupId, Term};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -16,7 +16,7 @@ pub struct Renewals {
     /// When each term's leader first committed an entry. No older leader can confirm its leadership after that.
     leaders: BTreeMap<Term, Instant>,
     /// When each observer first granted a lease. The first grant is backed by a commit.
-    first: BTreeMap<(NodeId, GroupId, Term), Instant>,
+    first: BTreeMap<(NodeId, RaftGroupId, Term), Instant>,
 }
 
 impl Renewals {
@@ -34,7 +34,7 @@ impl Renewals {
         &mut self,
         now: Instant,
         (observer, term): (NodeId, Term),
-        lease: (GroupId, Term),
+        lease: (RaftGroupId, Term),
         requested_after: impl Fn(Instant) -> bool,
     ) -> Result<(), Violation> {
         if *self.first.entry((observer, lease.0, lease.1)).or_insert(now) == now {
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn a_deposed_observer_may_not_renew_leases_requested_later() {
-        let (old, lease) = ((NodeId(1), Term(2)), (GroupId(2), Term(5)));
+        let (old, lease) = ((NodeId(1), Term(2)), (RaftGroupId(2), Term(5)));
         let mut renewals = Renewals::default();
         renewals.leads(Instant(10), Term(2));
         assert!(renewals.granted(Instant(11), old, lease, |_| true).is_ok());

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_consensus::directory::Lease;
-use quorate_proto::ids::{GroupId, NodeId, Term};
+use quorate_proto::ids::{NodeId, RaftGroupId, Term};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -15,7 +15,7 @@ pub const NAME: &str = "one lease per partition and term";
 /// Leases as observers applied them.
 #[derive(Debug, Default)]
 pub struct Leases {
-    granted: BTreeMap<(GroupId, Term), Lease>,
+    granted: BTreeMap<(RaftGroupId, Term), Lease>,
 }
 
 impl Leases {
@@ -27,7 +27,7 @@ impl Leases {
     pub fn applied(
         &mut self,
         now: Instant,
-        group: GroupId,
+        group: RaftGroupId,
         node: NodeId,
         lease: Lease,
         winner: Option<(NodeId, Term)>,
@@ -55,7 +55,7 @@ mod tests {
     fn a_lease_goes_to_the_winner_and_to_one_per_term() {
         let lease = Lease { replica: ReplicaId(7), term: Term(5), epoch: PermitEpoch(3), incarnation: Incarnation(1) };
         let mut leases = Leases::default();
-        let (group, node) = (GroupId(2), NodeId(1));
+        let (group, node) = (RaftGroupId(2), NodeId(1));
         assert!(leases.applied(Instant(1), group, node, lease, None).is_err());
         assert_eq!(leases.applied(Instant(1), group, node, lease, Some((node, Term(5)))), Ok(false));
         let other = Lease { replica: ReplicaId(8), ..lease };

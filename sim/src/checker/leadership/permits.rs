@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_proto::control::Permit;
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, PermitEpoch, Term};
+use quorate_proto::ids::{Incarnation, NodeId, PermitEpoch, RaftGroupId, Term};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -15,15 +15,15 @@ pub const NAME: &str = "a committed permit elects one leader";
 /// The permits in the observers' log, and their winners.
 #[derive(Debug, Default)]
 pub struct Permits {
-    committed: BTreeMap<(GroupId, PermitEpoch), (NodeId, Incarnation)>,
-    winners: BTreeMap<(GroupId, PermitEpoch), (NodeId, Term)>,
+    committed: BTreeMap<(RaftGroupId, PermitEpoch), (NodeId, Incarnation)>,
+    winners: BTreeMap<(RaftGroupId, PermitEpoch), (NodeId, Term)>,
     /// The initial epochs of a rebuilt directory. They stand for all permits of the lost one and elect no leader (M5).
-    rebuild_epochs: BTreeMap<GroupId, PermitEpoch>,
+    rebuild_epochs: BTreeMap<RaftGroupId, PermitEpoch>,
 }
 
 impl Permits {
     /// Records a directory rebuild, after which the group's permits continue from `epoch`.
-    pub fn rebuilt(&mut self, group: GroupId, epoch: PermitEpoch) {
+    pub fn rebuilt(&mut self, group: RaftGroupId, epoch: PermitEpoch) {
         self.rebuild_epochs.insert(group, epoch);
     }
 
@@ -54,7 +54,7 @@ impl Permits {
     pub fn won(
         &mut self,
         now: Instant,
-        (group, epoch): (GroupId, PermitEpoch),
+        (group, epoch): (RaftGroupId, PermitEpoch),
         (node, incarnation): (NodeId, Incarnation),
         term: Term,
     ) -> Result<(), Violation> {
@@ -74,7 +74,7 @@ impl Permits {
 
     /// Returns the node and term that won with a permit epoch.
     #[must_use]
-    pub fn winner(&self, group: GroupId, epoch: PermitEpoch) -> Option<(NodeId, Term)> {
+    pub fn winner(&self, group: RaftGroupId, epoch: PermitEpoch) -> Option<(NodeId, Term)> {
         self.winners.get(&(group, epoch)).copied()
     }
 }
@@ -87,7 +87,7 @@ mod tests {
     fn a_permit_must_be_committed_for_its_winner_and_elects_once() {
         let mut permits = Permits::default();
         let permit = Permit {
-            group: GroupId(2),
+            group: RaftGroupId(2),
             epoch: PermitEpoch(3),
             candidate: quorate_proto::ids::ReplicaId(7),
             candidate_incarnation: Incarnation(1),
@@ -99,7 +99,7 @@ mod tests {
             kind: quorate_proto::control::PermitKind::Normal,
             handoff: None,
         };
-        let (key, who) = ((GroupId(2), PermitEpoch(3)), (NodeId(1), Incarnation(1)));
+        let (key, who) = ((RaftGroupId(2), PermitEpoch(3)), (NodeId(1), Incarnation(1)));
         assert!(permits.won(Instant(1), key, who, Term(5)).is_err(), "not committed");
         assert_eq!(permits.applied(Instant(1), &permit, NodeId(1)), Ok(true));
         assert!(permits.won(Instant(1), key, (NodeId(1), Incarnation(2)), Term(5)).is_err(), "another process");

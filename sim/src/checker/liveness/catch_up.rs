@@ -1,6 +1,6 @@
 //! Invariant: at the end of a run, every healthy replica has all of its leader's records (protocol M1).
 
-use quorate_proto::ids::{GroupId, NodeId, Offset};
+use quorate_proto::ids::{NodeId, Offset, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -14,7 +14,7 @@ pub const NAME: &str = "every replica catches up";
 /// A replica is behind.
 pub fn check(
     now: Instant,
-    group: GroupId,
+    group: RaftGroupId,
     end: Offset,
     members: impl IntoIterator<Item = (NodeId, Offset)>,
 ) -> Result<(), Violation> {
@@ -32,8 +32,9 @@ mod tests {
 
     #[test]
     fn a_replica_that_stays_behind_is_a_violation() {
-        let ask =
-            |at| check(Instant(1), GroupId(2), Offset(9), [(NodeId(1), Offset(9)), (NodeId(2), Offset(at))]).is_ok();
+        let ask = |at| {
+            check(Instant(1), RaftGroupId(2), Offset(9), [(NodeId(1), Offset(9)), (NodeId(2), Offset(at))]).is_ok()
+        };
         assert!(ask(9) && !ask(8));
     }
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::ids::{NodeId, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::coverage::Coverage;
@@ -23,7 +23,7 @@ pub const BOUND: Duration = Duration::from_secs(10);
 /// The victim still leads, there is no leader, or the leader changed after the bound.
 pub fn moved(
     now: Instant,
-    group: GroupId,
+    group: RaftGroupId,
     (victim, began): (NodeId, Instant),
     (leader, changed): (Option<NodeId>, Instant),
 ) -> Result<(), Violation> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_consensus::partition::Digest;
-use quorate_proto::ids::{GroupId, NodeId, Offset};
+use quorate_proto::ids::{NodeId, Offset, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -14,7 +14,7 @@ pub const NAME: &str = "digests are equal";
 /// Digests by high watermark.
 #[derive(Debug, Default)]
 pub struct Digests {
-    seen: BTreeMap<(GroupId, Offset), (Digest, NodeId)>,
+    seen: BTreeMap<(RaftGroupId, Offset), (Digest, NodeId)>,
 }
 
 impl Digests {
@@ -25,7 +25,7 @@ impl Digests {
     pub fn at(
         &mut self,
         now: Instant,
-        group: GroupId,
+        group: RaftGroupId,
         node: NodeId,
         offset: Offset,
         digest: Digest,

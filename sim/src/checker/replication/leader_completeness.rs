@@ -2,7 +2,7 @@
 //!
 //! A paused candidate can win an old term late. It need not have the entries that newer terms have committed since.
 
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, Term};
+use quorate_proto::ids::{LogIndex, NodeId, RaftGroupId, Term};
 
 use super::offsets::Offsets;
 use super::replica_logs::Logs;
@@ -19,7 +19,7 @@ pub const NAME: &str = "leader completeness";
 /// A committed entry is missing.
 pub fn elected(
     now: Instant,
-    group: GroupId,
+    group: RaftGroupId,
     node: NodeId,
     term: Term,
     offsets: &Offsets,

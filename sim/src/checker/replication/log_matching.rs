@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use quorate_consensus::effect::PersistWrite;
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, Term};
+use quorate_proto::ids::{LogIndex, NodeId, RaftGroupId, Term};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::replica_logs::Logs;
@@ -18,7 +18,7 @@ pub const NAME: &str = "log matching";
 /// Every entry written on any replica: its content hash and, if known, the term of the preceding entry.
 #[derive(Debug, Default)]
 pub struct LogMatching {
-    seen: BTreeMap<(GroupId, LogIndex, Term), (u64, Option<Term>)>,
+    seen: BTreeMap<(RaftGroupId, LogIndex, Term), (u64, Option<Term>)>,
 }
 
 impl LogMatching {
@@ -50,7 +50,7 @@ mod tests {
 
     fn write(index: u64, term: u64, data: &'static [u8]) -> PersistWrite {
         let entry = Entry { index, term, data: bytes::Bytes::from_static(data), ..Entry::default() };
-        PersistWrite { group: GroupId(2), entries: vec![entry], ..PersistWrite::default() }
+        PersistWrite { group: RaftGroupId(2), entries: vec![entry], ..PersistWrite::default() }
     }
 
     #[test]

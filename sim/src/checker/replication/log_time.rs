@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::ids::{GroupId, LogIndex};
+use quorate_proto::ids::{LogIndex, RaftGroupId};
 use quorate_proto::time::LogTime;
 
 use crate::checker::Violation;
@@ -14,7 +14,7 @@ pub const NAME: &str = "log time is monotonic";
 /// Log time by index.
 #[derive(Debug, Default)]
 pub struct LogTimes {
-    seen: BTreeMap<(GroupId, LogIndex), LogTime>,
+    seen: BTreeMap<(RaftGroupId, LogIndex), LogTime>,
 }
 
 impl LogTimes {
@@ -22,7 +22,13 @@ impl LogTimes {
     ///
     /// # Errors
     /// An earlier entry has a later time, or a later entry has an earlier time.
-    pub fn applied(&mut self, now: Instant, group: GroupId, index: LogIndex, time: LogTime) -> Result<(), Violation> {
+    pub fn applied(
+        &mut self,
+        now: Instant,
+        group: RaftGroupId,
+        index: LogIndex,
+        time: LogTime,
+    ) -> Result<(), Violation> {
         if self.seen.insert((group, index), time).is_some() {
             return Ok(());
         }
@@ -44,7 +50,7 @@ mod tests {
     #[test]
     fn a_decreasing_log_time_is_a_violation() {
         let mut times = LogTimes::default();
-        let mut step = |index, time| times.applied(Instant(1), GroupId(2), LogIndex(index), LogTime(time));
+        let mut step = |index, time| times.applied(Instant(1), RaftGroupId(2), LogIndex(index), LogTime(time));
         assert!(step(6, 10).is_ok());
         assert!(step(8, 12).is_ok());
         assert!(step(7, 13).is_err());

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, Offset};
+use quorate_proto::ids::{LogIndex, NodeId, Offset, RaftGroupId};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -14,7 +14,7 @@ pub const NAME: &str = "low watermarks are equal";
 /// Low watermark by applied index.
 #[derive(Debug, Default)]
 pub struct LowWatermarks {
-    seen: BTreeMap<(GroupId, LogIndex), (Offset, NodeId)>,
+    seen: BTreeMap<(RaftGroupId, LogIndex), (Offset, NodeId)>,
 }
 
 impl LowWatermarks {
@@ -25,7 +25,7 @@ impl LowWatermarks {
     pub fn at(
         &mut self,
         now: Instant,
-        group: GroupId,
+        group: RaftGroupId,
         node: NodeId,
         (index, low): (LogIndex, Offset),
     ) -> Result<bool, Violation> {
@@ -55,7 +55,7 @@ mod tests {
     fn a_differing_or_decreasing_low_watermark_is_a_violation() {
         let mut seen = LowWatermarks::default();
         let mut at = |node, index, low| {
-            seen.at(Instant(1), GroupId(2), NodeId(node), (LogIndex(index), Offset(low))).map_err(|_| ())
+            seen.at(Instant(1), RaftGroupId(2), NodeId(node), (LogIndex(index), Offset(low))).map_err(|_| ())
         };
         assert_eq!(at(1, 6, 0), Ok(false));
         assert_eq!(at(1, 9, 4), Ok(true));

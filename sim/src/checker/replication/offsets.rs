@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_consensus::node::effect::AppliedEntry;
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, Offset, Term};
+use quorate_proto::ids::{LogIndex, NodeId, Offset, RaftGroupId, Term};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::checker::Violation;
@@ -26,8 +26,8 @@ struct Entry {
 /// All entries and records applied on any replica.
 #[derive(Debug, Default)]
 pub struct Offsets {
-    entries: BTreeMap<(GroupId, LogIndex), Entry>,
-    records: BTreeMap<(GroupId, Offset), (Bytes, LogIndex)>,
+    entries: BTreeMap<(RaftGroupId, LogIndex), Entry>,
+    records: BTreeMap<(RaftGroupId, Offset), (Bytes, LogIndex)>,
 }
 
 impl Offsets {
@@ -38,7 +38,7 @@ impl Offsets {
     pub fn applied(
         &mut self,
         now: Instant,
-        group: GroupId,
+        group: RaftGroupId,
         (node, current_term): (NodeId, Term),
         entry: &AppliedEntry,
     ) -> Result<(), Violation> {
@@ -70,27 +70,27 @@ impl Offsets {
     }
 
     /// Returns the applied entries: index, term, and the term by which each was committed.
-    pub fn entries(&self, group: GroupId) -> impl Iterator<Item = (LogIndex, Term, Term)> + '_ {
+    pub fn entries(&self, group: RaftGroupId) -> impl Iterator<Item = (LogIndex, Term, Term)> + '_ {
         let range = (group, LogIndex::ZERO)..=(group, LogIndex(u64::MAX));
         self.entries.range(range).map(|((_, index), entry)| (*index, entry.term, entry.committed_by))
     }
 
     /// Returns the index and term of the entry that holds a record.
     #[must_use]
-    pub fn entry_of(&self, group: GroupId, offset: Offset) -> Option<(LogIndex, Term)> {
+    pub fn entry_of(&self, group: RaftGroupId, offset: Offset) -> Option<(LogIndex, Term)> {
         let (_, index) = self.records.get(&(group, offset))?;
         self.entries.get(&(group, *index)).map(|entry| (*index, entry.term))
     }
 
     /// The record at `offset`.
     #[must_use]
-    pub fn record(&self, group: GroupId, offset: Offset) -> Option<&Bytes> {
+    pub fn record(&self, group: RaftGroupId, offset: Offset) -> Option<&Bytes> {
         self.records.get(&(group, offset)).map(|(value, _)| value)
     }
 
     /// Returns all records of a partition that were applied on any replica.
     #[must_use]
-    pub fn log(&self, group: GroupId) -> BTreeMap<Offset, Bytes> {
+    pub fn log(&self, group: RaftGroupId) -> BTreeMap<Offset, Bytes> {
         let range = (group, Offset::ZERO)..=(group, Offset(u64::MAX));
         self.records.range(range).map(|((_, offset), (value, _))| (*offset, value.clone())).collect()
     }

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use quorate_consensus::effect::PersistWrite;
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, Term};
+use quorate_proto::ids::{LogIndex, NodeId, RaftGroupId, Term};
 
 /// Terms by index, per replica.
 #[derive(Debug, Default)]
 pub struct Logs {
-    terms: BTreeMap<(NodeId, GroupId), BTreeMap<LogIndex, Term>>,
+    terms: BTreeMap<(NodeId, RaftGroupId), BTreeMap<LogIndex, Term>>,
 }
 
 impl Logs {
@@ -29,19 +29,19 @@ impl Logs {
     }
 
     /// Replaces a replica's log with what a restart found on disk.
-    pub fn restarted(&mut self, node: NodeId, group: GroupId, entries: impl Iterator<Item = (LogIndex, Term)>) {
+    pub fn restarted(&mut self, node: NodeId, group: RaftGroupId, entries: impl Iterator<Item = (LogIndex, Term)>) {
         self.terms.insert((node, group), entries.collect());
     }
 
     /// Returns the term at an index; `None` if the log does not contain the index.
     #[must_use]
-    pub fn term(&self, node: NodeId, group: GroupId, index: LogIndex) -> Option<Term> {
+    pub fn term(&self, node: NodeId, group: RaftGroupId, index: LogIndex) -> Option<Term> {
         self.terms.get(&(node, group))?.get(&index).copied()
     }
 
     /// Returns the first index in the log.
     #[must_use]
-    pub fn first(&self, node: NodeId, group: GroupId) -> Option<LogIndex> {
+    pub fn first(&self, node: NodeId, group: RaftGroupId) -> Option<LogIndex> {
         self.terms.get(&(node, group))?.first_key_value().map(|(index, _)| *index)
     }
 }

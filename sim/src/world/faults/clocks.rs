@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::policy::Policy;
-use quorate_proto::ids::{GroupId, LogIndex};
+use quorate_proto::ids::{LogIndex, RaftGroupId};
 use quorate_proto::time::LogTime;
 
 use crate::checker::durability::expiry;
@@ -110,7 +110,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Checks the log time of an applied entry.
-    pub(crate) fn check_log_time(&mut self, group: GroupId, index: LogIndex, time: LogTime) {
+    pub(crate) fn check_log_time(&mut self, group: RaftGroupId, index: LogIndex, time: LogTime) {
         let result = self.checkers.log_time.applied(self.now, group, index, time);
         self.check(result);
         if self.mode == Mode::ClockJump {

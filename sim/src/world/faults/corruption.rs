@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_consensus::node::NodeEvent;
 use quorate_consensus::policy::{Policy, Rule};
-use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::ids::{NodeId, RaftGroupId};
 use quorate_proto::time::BootTime;
 
 use crate::model::corruption::CorruptionSite;
@@ -78,7 +78,7 @@ impl<P: Policy> World<P> {
             let node = self.node_mut(id);
             node.log_corrupt = true;
             let (incarnation, held) = (node.incarnation, node.disk.groups().map(|(group, _)| *group));
-            let groups: Vec<GroupId> = held.collect();
+            let groups: Vec<RaftGroupId> = held.collect();
             groups.into_iter().for_each(|group| self.checkers.corrupt_replicas.reported(id, group));
             self.post_to_node(id, NodeEvent::WalDamaged);
             let soon = self.rng.duration(Duration::from_millis(300), Duration::from_millis(2_500));

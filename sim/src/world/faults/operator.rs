@@ -7,7 +7,7 @@ use quorate_consensus::directory::Directory;
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::observer::ObserverCore;
 use quorate_consensus::policy::Policy;
-use quorate_proto::ids::{GroupId, NodeId, PartitionNo};
+use quorate_proto::ids::{NodeId, PartitionNo, RaftGroupId};
 use quorate_proto::time::BootTime;
 
 use crate::checker::observers::directory_rebuild;
@@ -66,7 +66,7 @@ impl<P: Policy> World<P> {
     /// violation and not a consequence of the operator's decision.
     pub(crate) fn lose_all_but_one(&mut self, down: Duration, empty: bool) {
         let nodes = self.data_nodes();
-        let position = |id: NodeId, group: GroupId| {
+        let position = |id: NodeId, group: RaftGroupId| {
             let node = &self.nodes[&id];
             let status = node.process.as_ref()?.core.partition(group, node.clock.read(self.now))?;
             Some((status.report.last_index, status.report.committed))
@@ -165,7 +165,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Returns the nodes that host a replica of the group.
-    fn hosts_of(&self, group: GroupId) -> Vec<NodeId> {
+    fn hosts_of(&self, group: RaftGroupId) -> Vec<NodeId> {
         let hosts = |id: &NodeId| self.hosted.contains_key(&(*id, group));
         self.data_nodes().iter().copied().filter(hosts).collect()
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_client::core::routes::TopicRoutes;
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::policy::Policy;
-use quorate_proto::ids::{GroupId, OperationId};
+use quorate_proto::ids::{OperationId, RaftGroupId};
 
 use crate::checker::delivery::topic_isolation;
 use crate::plan::Fault;
@@ -16,7 +16,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl<P: Policy> World<P> {
     /// Adopts the topic's groups from an observer's directory if they are newer. Group IDs increase with creation time.
-    pub(crate) fn learn_groups(&mut self, groups: &[GroupId]) {
+    pub(crate) fn learn_groups(&mut self, groups: &[RaftGroupId]) {
         if groups.first() <= self.groups.first() {
             return;
         }

@@ -10,7 +10,7 @@ use quorate_consensus::node::{NodeEffect, NodeEvent};
 use quorate_consensus::partition::{KeyBlock, KeyLocation};
 use quorate_consensus::policy::Policy;
 use quorate_proto::control::DiskSpace;
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, Offset, ReplicaId, Term, Ticket};
+use quorate_proto::ids::{LogIndex, NodeId, Offset, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1::Receipt;
@@ -173,7 +173,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    fn on_note(&mut self, id: NodeId, group: GroupId, note: &Note) {
+    fn on_note(&mut self, id: NodeId, group: RaftGroupId, note: &Note) {
         match note {
             Note::Vetoed { rule, .. } => self.coverage.count(format!("veto {rule}")),
             Note::HandoffFailed(why) => {
@@ -211,7 +211,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    fn append(&mut self, id: NodeId, group: GroupId, entries: Vec<AppliedEntry>) {
+    fn append(&mut self, id: NodeId, group: RaftGroupId, entries: Vec<AppliedEntry>) {
         let own = self.term_of(id, group);
         for entry in &entries {
             let result = self.checkers.offsets.applied(self.now, group, (id, own), entry);
@@ -222,11 +222,11 @@ impl<P: Policy> World<P> {
         self.wake_fetches(id, group);
     }
 
-    fn term_of(&self, id: NodeId, group: GroupId) -> Term {
+    fn term_of(&self, id: NodeId, group: RaftGroupId) -> Term {
         self.nodes[&id].process.as_ref().and_then(|process| process.core.term(group)).unwrap_or_default()
     }
 
-    fn view(&mut self, id: NodeId, group: GroupId, view: View) {
+    fn view(&mut self, id: NodeId, group: RaftGroupId, view: View) {
         self.log(format_args!("node-{} {group} {} {:?} hw {}", id.0, view.term, view.role, view.high_watermark.0));
         let Some(process) = &self.nodes[&id].process else { return };
         if let Some((offset, digest)) = process.core.digest(group) {
@@ -236,7 +236,7 @@ impl<P: Policy> World<P> {
         self.check_low_watermark(id, group);
     }
 
-    fn serve_until(&mut self, id: NodeId, group: GroupId, until: BootTime) {
+    fn serve_until(&mut self, id: NodeId, group: RaftGroupId, until: BootTime) {
         let now = self.now;
         let node = self.node_mut(id);
         let end = if until == BootTime::ZERO { Instant::default() } else { node.clock.when(until, now) };
@@ -334,7 +334,7 @@ impl<P: Policy> World<P> {
         self.after(delay, Event::ToNode(id, incarnation, Box::new(event)));
     }
 
-    fn build_snapshot(&mut self, id: NodeId, group: GroupId, to: ReplicaId) {
+    fn build_snapshot(&mut self, id: NodeId, group: RaftGroupId, to: ReplicaId) {
         self.coverage.count("snapshots built");
         let Some((index, term, data)) = self.nodes[&id].checkpoint(group) else {
             let what = format!("node-{} must build a snapshot of {group} but has no checkpoint", id.0);
@@ -346,7 +346,7 @@ impl<P: Policy> World<P> {
         self.post_storage_event(id, NodeEvent::SnapshotBuilt { group, to, index, term, conf_state, data });
     }
 
-    fn install_snapshot(&mut self, id: NodeId, group: GroupId, index: LogIndex, term: Term, data: bytes::Bytes) {
+    fn install_snapshot(&mut self, id: NodeId, group: RaftGroupId, index: LogIndex, term: Term, data: bytes::Bytes) {
         self.coverage.count("snapshots installed");
         let node = self.node_mut(id);
         let Some(mut snapshot) = node.received_snapshots.remove(&(group, index)).and_then(|mut copies| copies.pop())

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_consensus::effect::Note;
 use quorate_consensus::node::{NodeEffect, NodeEvent};
 use quorate_consensus::policy::{Policy, Rule};
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, Term, Ticket};
+use quorate_proto::ids::{Incarnation, NodeId, RaftGroupId, Term, Ticket};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::MessageType;
 
@@ -20,9 +20,9 @@ use crate::world::{Event, World};
 /// What the checkers need to know about an event before the core consumes it.
 enum EventKind {
     /// A timestamped message from a leader or candidate.
-    Stamp(GroupId, NodeId, Term, BootTime),
+    Stamp(RaftGroupId, NodeId, Term, BootTime),
     /// A publish. An immediate receipt means that it is a duplicate.
-    Publish(GroupId, Ticket),
+    Publish(RaftGroupId, Ticket),
     /// A read request.
     Read,
     Other,
@@ -129,7 +129,7 @@ impl<P: Policy> World<P> {
         let node = &self.nodes[&id];
         let Some(process) = node.process.as_ref().filter(|_| self.mode == Mode::Handoff) else { return };
         let awake_for = self.now.since(node.paused_until.unwrap_or_default());
-        let duration = |group: &GroupId| process.core.handoff_elapsed(*group, clock).min(awake_for);
+        let duration = |group: &RaftGroupId| process.core.handoff_elapsed(*group, clock).min(awake_for);
         let result =
             self.groups.iter().try_for_each(|group| handoff_timeout::check(self.now, id, *group, duration(group)));
         self.check(result);
@@ -209,7 +209,7 @@ impl<P: Policy> World<P> {
 
     /// Checks that a response came from an unfenced leader. `later` holds the event's effects from the response on,
     /// which may include a step-down.
-    fn check_unfenced(&mut self, id: NodeId, group: GroupId, clock: BootTime, later: &[NodeEffect]) {
+    fn check_unfenced(&mut self, id: NodeId, group: RaftGroupId, clock: BootTime, later: &[NodeEffect]) {
         let Some(process) = &self.nodes[&id].process else { return };
         let stops = |effect: &NodeEffect| match effect {
             NodeEffect::ServeUntil { group: of, until } => (*of, *until) == (group, BootTime::ZERO),
@@ -247,7 +247,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    fn on_elected(&mut self, id: NodeId, group: GroupId, term: Term, clock: BootTime) {
+    fn on_elected(&mut self, id: NodeId, group: RaftGroupId, term: Term, clock: BootTime) {
         let (now, node) = (self.now, self.node_mut(id));
         let incarnation = node.incarnation;
         let Some(process) = &mut node.process else { return };

@@ -7,7 +7,7 @@ use quorate_consensus::directory::{Directory, Node, Partition};
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::policy::Policy;
 use quorate_proto::control::{Assignment, ChangePhase, Role};
-use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, PartitionNo, ReplicaId, Term};
+use quorate_proto::ids::{Incarnation, LogIndex, NodeId, PartitionNo, RaftGroupId, ReplicaId, Term};
 
 use crate::checker::durability::stored_records;
 use crate::checker::liveness::membership;
@@ -40,7 +40,7 @@ impl<P: Policy> World<P> {
     /// Replaces the node's disk with an empty one.
     pub(crate) fn wipe(&mut self, id: NodeId) {
         let node = self.node_mut(id);
-        let held: Vec<GroupId> = node.disk.groups().map(|(group, _)| *group).collect();
+        let held: Vec<RaftGroupId> = node.disk.groups().map(|(group, _)| *group).collect();
         for group in held {
             node.destroy_group(group);
         }
@@ -90,14 +90,14 @@ impl<P: Policy> World<P> {
     }
 
     /// Reloads the checkers' copy of a replica's log, after the log was swapped on disk.
-    pub(crate) fn reload_checker_log(&mut self, id: NodeId, group: GroupId) {
+    pub(crate) fn reload_checker_log(&mut self, id: NodeId, group: RaftGroupId) {
         let entries = self.nodes[&id].disk.group(group).into_iter().flat_map(|log| log.entries.values());
         let entries = entries.map(|entry| (LogIndex(entry.index), Term(entry.term)));
         self.checkers.logs.restarted(id, group, entries);
     }
 
     /// Returns the voters' nodes according to the leader on `id`: one set, or two during joint consensus (C2).
-    pub(crate) fn voter_nodes(&self, id: NodeId, group: GroupId) -> Vec<Vec<NodeId>> {
+    pub(crate) fn voter_nodes(&self, id: NodeId, group: RaftGroupId) -> Vec<Vec<NodeId>> {
         let sets = self.nodes[&id].process.as_ref().map(|process| process.core.voter_sets(group)).unwrap_or_default();
         self.nodes_of(sets)
     }
@@ -128,7 +128,7 @@ impl<P: Policy> World<P> {
         let node = &self.nodes[&id];
         let Some(process) = &node.process else { return };
         let clock = node.clock.read(self.now);
-        let joint = |group: &GroupId| {
+        let joint = |group: &RaftGroupId| {
             let status = process.core.partition(*group, clock);
             status.and_then(|s| s.report.change).is_some_and(|change| !change.outgoing.is_empty())
         };
@@ -164,7 +164,7 @@ impl<P: Policy> World<P> {
     /// This happens if a member is lost while a replacement on the same node is being promoted: the replaced replica
     /// cannot return, and no survivor knows that the new configuration is committed. A change that is still in the
     /// learner phase does not qualify, because it is cancelled instead.
-    pub(crate) fn is_between_memberships(&self, group: GroupId) -> bool {
+    pub(crate) fn is_between_memberships(&self, group: RaftGroupId) -> bool {
         let change = self.newest_directory().and_then(|directory| directory.partition(group)?.change);
         if change.is_none_or(|change| change.phase != ChangePhase::Promote) {
             return false;

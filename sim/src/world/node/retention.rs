@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_consensus::policy::Policy;
 use quorate_proto::control::Retention;
-use quorate_proto::ids::{GroupId, NodeId};
+use quorate_proto::ids::{NodeId, RaftGroupId};
 
 use crate::checker::durability::retained_records;
 use crate::model::storage::{decode_checkpoint, generation, CHECKPOINT};
@@ -47,7 +47,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Deletes the segments that the durable checkpoint no longer needs. A newer checkpoint may not be in the log yet.
-    pub(crate) fn delete_old_segments(&mut self, id: NodeId, group: GroupId) {
+    pub(crate) fn delete_old_segments(&mut self, id: NodeId, group: RaftGroupId) {
         let node = self.node_mut(id);
         let durable = node.disk.group(group).and_then(|log| log.pairs.get(CHECKPOINT));
         let segments = node.segments.get_mut(&group);
@@ -66,7 +66,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Checks a replica's low watermark after it has applied entries.
-    pub(crate) fn check_low_watermark(&mut self, id: NodeId, group: GroupId) {
+    pub(crate) fn check_low_watermark(&mut self, id: NodeId, group: RaftGroupId) {
         let Some(range) = self.nodes[&id].process.as_ref().and_then(|process| process.core.applied_range(group)) else {
             return;
         };
@@ -84,7 +84,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Checks at the end of a run that every replica has all retained records.
-    pub(crate) fn check_retained(&mut self, group: GroupId) {
+    pub(crate) fn check_retained(&mut self, group: RaftGroupId) {
         let log = self.checkers.offsets.log(group);
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         for id in ids {

@@ -8,7 +8,7 @@ use quorate_consensus::node::tiering::{JobFailure, JobResult, TieringJob};
 use quorate_consensus::node::NodeEvent;
 use quorate_consensus::partition::RemoteLog;
 use quorate_consensus::policy::Policy;
-use quorate_proto::ids::{GroupId, Incarnation, NodeId, Offset};
+use quorate_proto::ids::{Incarnation, NodeId, Offset, RaftGroupId};
 use quorate_proto::internal::tiering_entry::Change;
 use quorate_proto::internal::{Extent, Page};
 use quorate_proto::tiering::{JobId, ObjectName};
@@ -25,7 +25,7 @@ const TAKEOVER_TIME: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct JobInFlight {
     process: (NodeId, Incarnation),
-    group: GroupId,
+    group: RaftGroupId,
     id: JobId,
     job: TieringJob,
     /// For an upload: what it read from the leader's segments when it started.
@@ -47,7 +47,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Returns a partition's folder. That of a recovered topic starts with the manifest of an empty history.
-    fn folder(&mut self, group: GroupId) -> &mut Folder {
+    fn folder(&mut self, group: RaftGroupId) -> &mut Folder {
         let is_recovered = self.is_recovered();
         self.store.folders.entry(group).or_insert_with(|| {
             let manifest = is_recovered.then(|| (ObjectName::RECOVERY, Object::Manifest(Box::default())));
@@ -55,7 +55,7 @@ impl<P: Policy> World<P> {
         })
     }
 
-    pub(crate) fn start_job(&mut self, node: NodeId, group: GroupId, id: JobId, job: TieringJob) {
+    pub(crate) fn start_job(&mut self, node: NodeId, group: RaftGroupId, id: JobId, job: TieringJob) {
         let host = &self.nodes[&node];
         let upload = match job {
             TieringJob::Upload(from) => host.segments.get(&group).and_then(|files| files.upload(from, id)),
@@ -89,7 +89,7 @@ impl<P: Policy> World<P> {
         }
     }
 
-    fn run_job(&mut self, group: GroupId, id: JobId, job: TieringJob, upload: Option<Upload>) -> JobResult {
+    fn run_job(&mut self, group: RaftGroupId, id: JobId, job: TieringJob, upload: Option<Upload>) -> JobResult {
         match job {
             TieringJob::Recover => match self.folder(group).objects.get(&ObjectName::RECOVERY) {
                 Some(Object::Manifest(manifest)) => Ok(Some(Change::Recover((**manifest).clone()))),
@@ -128,14 +128,14 @@ impl<P: Policy> World<P> {
         }
     }
 
-    fn write_object(&mut self, group: GroupId, name: ObjectName, object: Object) {
+    fn write_object(&mut self, group: RaftGroupId, name: ObjectName, object: Object) {
         self.log(format_args!("the store writes {name} of {group}"));
         let result = self.checkers.tiered.wrote(self.now, group, name);
         self.check(result);
         self.folder(group).objects.insert(name, object);
     }
 
-    fn delete_objects(&mut self, group: GroupId, names: Vec<ObjectName>, counter: &'static str) -> JobResult {
+    fn delete_objects(&mut self, group: RaftGroupId, names: Vec<ObjectName>, counter: &'static str) -> JobResult {
         for name in names {
             if self.store.has_fault(StoreFault::DeniesDeletes, self.now) {
                 self.coverage.count("deletions denied");
@@ -150,7 +150,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Gives a node's readers a new remote log.
-    pub(crate) fn on_remote_log(&mut self, id: NodeId, group: GroupId, log: RemoteLog) {
+    pub(crate) fn on_remote_log(&mut self, id: NodeId, group: RaftGroupId, log: RemoteLog) {
         if self.checkers.tiered.applied(group, &log) {
             self.log(format_args!("{group} is uploaded to {:?}, and local from {}", log.end(), log.local_start()));
             self.check_bucket(group);
@@ -161,13 +161,13 @@ impl<P: Policy> World<P> {
     }
 
     /// A replica has applied the `recover` entry. The simulated segments need no start offset.
-    pub(crate) fn on_recovered(&mut self, id: NodeId, group: GroupId, offset: Offset) {
+    pub(crate) fn on_recovered(&mut self, id: NodeId, group: RaftGroupId, offset: Offset) {
         let is_empty = self.nodes[&id].segments.get(&group).is_none_or(|files| files.entries.is_empty());
         assert!(is_empty, "{id} starts the segments of {group} at {offset}, but has some already");
         self.coverage.count("recoveries applied");
     }
 
-    fn check_bucket(&mut self, group: GroupId) {
+    fn check_bucket(&mut self, group: RaftGroupId) {
         let Some(folder) = self.store.folders.get(&group) else { return };
         let result = self.checkers.tiered.check_bucket(self.now, group, folder, &self.checkers.offsets);
         self.check(result);
@@ -188,7 +188,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Returns the first offset that all replicas must keep in their segments. Zero unless the topic is tiered.
-    pub(crate) fn local_start(&self, group: GroupId) -> Offset {
+    pub(crate) fn local_start(&self, group: RaftGroupId) -> Offset {
         let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
         let states = processes.filter_map(|process| process.core.state_machine(group));
         let start = states.map(|state| state.low_watermark().max(state.remote().local_start())).max();
@@ -196,7 +196,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Checks at the end of a run that the bucket holds the retained records and nothing else.
-    pub(crate) fn check_bucket_caught_up(&mut self, group: GroupId) {
+    pub(crate) fn check_bucket_caught_up(&mut self, group: RaftGroupId) {
         let is_settled = self.leader_changed_at.get(&group).is_some_and(|at| self.now.since(*at) >= TAKEOVER_TIME);
         let leader =
             self.checkers.serving.holder(self.now, group).filter(|_| is_settled && self.plan.tiering.is_some());
@@ -209,6 +209,6 @@ impl<P: Policy> World<P> {
     }
 }
 
-fn finished((node, incarnation): (NodeId, Incarnation), group: GroupId, id: JobId, result: JobResult) -> Event {
+fn finished((node, incarnation): (NodeId, Incarnation), group: RaftGroupId, id: JobId, result: JobResult) -> Event {
     Event::ToNode(node, incarnation, Box::new(NodeEvent::TieringJobFinished { group, id, result: Box::new(result) }))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_consensus::effect::PersistWrite;
 use quorate_consensus::node::NodeEvent;
 use quorate_consensus::policy::Policy;
-use quorate_proto::ids::{GroupId, Incarnation, LogIndex, NodeId, Offset, Term};
+use quorate_proto::ids::{Incarnation, LogIndex, NodeId, Offset, RaftGroupId, Term};
 
 use crate::model::disk::{Done, Job};
 use crate::model::network::Host;
@@ -117,7 +117,7 @@ impl<P: Policy> World<P> {
     pub(crate) fn disks_with(
         &self,
         leader: NodeId,
-        group: GroupId,
+        group: RaftGroupId,
         offset: Offset,
         entry: Option<(LogIndex, Term)>,
     ) -> (usize, usize) {

@@ -13,7 +13,7 @@ use quorate_consensus::partition::KeyStatus;
 use quorate_consensus::policy::Policy;
 use quorate_proto::entry::{BatchMeta, KeyToResolve};
 use quorate_proto::hash::key_hash;
-use quorate_proto::ids::{GroupId, NodeId, Ticket};
+use quorate_proto::ids::{NodeId, RaftGroupId, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
 
@@ -41,7 +41,7 @@ const RESOLVE_BATCH: usize = 1_024;
 /// A lookup or resolve request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyRequest {
-    group: GroupId,
+    group: RaftGroupId,
     /// The value, which identifies the record.
     value: Bytes,
     key: Bytes,
@@ -156,7 +156,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Returns the group if `ticket` belongs to a read-only lookup.
-    pub(crate) fn lookup_group(&self, node: NodeId, ticket: Ticket) -> Option<GroupId> {
+    pub(crate) fn lookup_group(&self, node: NodeId, ticket: Ticket) -> Option<RaftGroupId> {
         let (_, number) = self.key_requests.tickets.get(&(node, ticket))?;
         let (request, _) = self.key_requests.in_flight.get(number)?;
         (!request.resolve).then_some(request.group)

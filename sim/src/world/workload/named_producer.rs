@@ -10,7 +10,7 @@ use quorate_consensus::node::effect::ProducerReport;
 use quorate_consensus::node::NodeEvent;
 use quorate_consensus::policy::Policy;
 use quorate_proto::hash::named_producer;
-use quorate_proto::ids::{GroupId, NodeId, PartitionNo, Ticket};
+use quorate_proto::ids::{NodeId, PartitionNo, RaftGroupId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::Receipt;
 
@@ -32,7 +32,7 @@ const MAX_ORPHAN_DELAY: Duration = Duration::from_millis(3_000);
 /// A takeover request to a partition's leader.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct TakeoverCall {
-    group: GroupId,
+    group: RaftGroupId,
     request: TakeoverRequest,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Application {
     /// ID of the latest request to each partition.
     last_request: BTreeMap<PartitionNo, u64>,
     /// Stream, request ID and group of each request at a node, by ticket.
-    tickets: BTreeMap<(NodeId, Ticket), (u64, u64, GroupId)>,
+    tickets: BTreeMap<(NodeId, Ticket), (u64, u64, RaftGroupId)>,
 }
 
 impl<P: Policy> World<P> {
@@ -149,7 +149,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Returns the group if `ticket` belongs to a takeover request.
-    pub(crate) fn takeover_group(&self, node: NodeId, ticket: Ticket) -> Option<GroupId> {
+    pub(crate) fn takeover_group(&self, node: NodeId, ticket: Ticket) -> Option<RaftGroupId> {
         self.application.tickets.get(&(node, ticket)).map(|(.., group)| *group)
     }
 

@@ -13,7 +13,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::ids::{ClusterId, GroupId, MemberId, Offset, PartitionNo, Term, Ticket, TopicId};
+use quorate_proto::ids::{ClusterId, MemberId, Offset, PartitionNo, RaftGroupId, Term, Ticket, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
@@ -94,7 +94,7 @@ impl Rig {
     }
 
     fn member(config: &GroupConfig, partitions: usize, seed: u64) -> GroupCore {
-        let route = PartitionRoute { group: GroupId(2), leader: None, epoch: Term(1), handed_over: false };
+        let route = PartitionRoute { group: RaftGroupId(2), leader: None, epoch: Term(1), handed_over: false };
         let routes = (0..partitions as u32).map(|number| (PartitionNo(number), route)).collect();
         let topic = Arc::new(TopicRoutes::round_robin(TopicId(1), "default/orders", routes));
         let mut core = GroupCore::new(config.clone(), "g".parse().unwrap(), topic, ClusterId(1), MemberId(1), seed);

@@ -10,7 +10,7 @@ mod leaders;
 
 use std::collections::BTreeSet;
 
-use quorate_proto::ids::{GroupId, NodeId, TaskId};
+use quorate_proto::ids::{NodeId, RaftGroupId, TaskId};
 
 use self::leaders::{even_out, ImbalanceTimer};
 use super::elections::Elections;
@@ -127,7 +127,7 @@ impl Scaler {
         let (mut commands, mut obstacle) = (Vec::new(), None);
         if free_slots > 0 {
             let mut layout = layout(&inputs, &task.leaving, movers.handoffs, movers.repairs);
-            let mut started = BTreeSet::<GroupId>::new();
+            let mut started = BTreeSet::<RaftGroupId>::new();
             for planned in std::iter::from_fn(|| layout.next_replica_move()).take(free_slots + LOOKAHEAD) {
                 match move_command(&inputs, task.id, planned) {
                     Ok(command) if started.insert(planned.group) => commands.push(command),

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_proto::control::{FailoverTimings, Permit, PermitKind};
-use quorate_proto::ids::{DirectoryVersion, GroupId, Incarnation, NodeId, PermitEpoch};
+use quorate_proto::ids::{DirectoryVersion, Incarnation, NodeId, PermitEpoch, RaftGroupId};
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1::{Failover, Phase};
 
@@ -65,14 +65,14 @@ struct Winner {
 /// Failovers in progress, on the observer leader.
 #[derive(Clone, Debug, Default)]
 pub struct Failovers {
-    progress: BTreeMap<GroupId, FailoverProgress>,
+    progress: BTreeMap<RaftGroupId, FailoverProgress>,
     /// Failovers that were not yet recorded when the next one of their partition began.
-    superseded: Vec<(GroupId, FailoverProgress)>,
+    superseded: Vec<(RaftGroupId, FailoverProgress)>,
 }
 
 impl Failovers {
     /// Notes that the old leader's death has been applied.
-    pub fn on_death(&mut self, group: GroupId, suspicion: Suspicion, directory: &Directory, now: BootTime) {
+    pub fn on_death(&mut self, group: RaftGroupId, suspicion: Suspicion, directory: &Directory, now: BootTime) {
         self.entry(group, suspicion, directory).death.get_or_insert(now);
     }
 
@@ -93,18 +93,18 @@ impl Failovers {
     }
 
     /// Drops the failover without a record, unless it involves a death or already has a winner.
-    pub fn forget(&mut self, group: GroupId) {
+    pub fn forget(&mut self, group: RaftGroupId) {
         self.progress.retain(|of, progress| *of != group || progress.winner.is_some() || progress.death.is_some());
     }
 
     /// Notes that the old leader continues. The record waits until the permits have expired.
-    pub fn withdraw(&mut self, group: GroupId, now: BootTime) {
+    pub fn withdraw(&mut self, group: RaftGroupId, now: BootTime) {
         if let Some(progress) = self.progress.get_mut(&group).filter(|p| p.winner.is_none()) {
             progress.withdrawn.get_or_insert(now);
         }
     }
 
-    fn entry(&mut self, group: GroupId, suspicion: Suspicion, directory: &Directory) -> &mut FailoverProgress {
+    fn entry(&mut self, group: RaftGroupId, suspicion: Suspicion, directory: &Directory) -> &mut FailoverProgress {
         let fresh = FailoverProgress {
             suspicion,
             old_process: old_leader_process(group, suspicion, directory),
@@ -127,7 +127,14 @@ impl Failovers {
     }
 
     /// Notes that the new leader's first lease has been granted.
-    pub fn on_lease(&mut self, group: GroupId, node: NodeId, lease: Lease, version: DirectoryVersion, at: BootTime) {
+    pub fn on_lease(
+        &mut self,
+        group: RaftGroupId,
+        node: NodeId,
+        lease: Lease,
+        version: DirectoryVersion,
+        at: BootTime,
+    ) {
         if let Some(progress) = self.progress.get_mut(&group) {
             progress.winner = Some(Winner { lease, node, version, at });
         }
@@ -135,7 +142,13 @@ impl Failovers {
 
     /// Tracks a failover that this observer did not drive, because it is a follower or became leader in the middle of
     /// it. The log shows only the `previous` and the new lease, so the cause is inferred.
-    pub fn infer_from_leases(&mut self, inputs: &DecisionInputs<'_>, group: GroupId, previous: Lease, lease: Lease) {
+    pub fn infer_from_leases(
+        &mut self,
+        inputs: &DecisionInputs<'_>,
+        group: RaftGroupId,
+        previous: Lease,
+        lease: Lease,
+    ) {
         let DecisionInputs { directory, view, now, .. } = *inputs;
         let Some(partition) = directory.partition(group).filter(|_| previous.term < lease.term) else { return };
         let old_node = partition.node_of(previous.replica).unwrap_or_default();
@@ -164,7 +177,7 @@ impl Failovers {
     /// Starts a failover that already has its winner. This observer records it if the current leader does not.
     fn track_completed(
         &mut self,
-        group: GroupId,
+        group: RaftGroupId,
         (node, lease): (NodeId, Lease),
         suspicion: Suspicion,
         directory: &Directory,
@@ -176,14 +189,14 @@ impl Failovers {
     }
 
     /// Notes that the failover to the leader of `term` has been recorded.
-    pub fn on_recorded(&mut self, group: GroupId, term: u64) {
+    pub fn on_recorded(&mut self, group: RaftGroupId, term: u64) {
         if self.progress.get(&group).is_some_and(|p| p.winner.is_some_and(|winner| winner.lease.term.get() <= term)) {
             self.progress.remove(&group);
         }
     }
 
     /// Whether a failover of this partition is being tracked.
-    pub fn is_tracking(&self, group: GroupId) -> bool {
+    pub fn is_tracking(&self, group: RaftGroupId) -> bool {
         self.progress.contains_key(&group)
     }
 
@@ -220,7 +233,7 @@ impl Failovers {
     /// Removes the failovers that have ended, and returns their records.
     pub fn take_records(&mut self, builder: &RecordBuilder<'_>) -> Vec<Failover> {
         let now = builder.now;
-        let over: Vec<GroupId> = self
+        let over: Vec<RaftGroupId> = self
             .progress
             .iter()
             .filter(|(_, p)| {
@@ -241,7 +254,11 @@ impl Failovers {
 }
 
 /// The old leader's process: the lease holder, or else the registered incarnation.
-fn old_leader_process(group: GroupId, suspicion: Suspicion, directory: &Directory) -> Option<(NodeId, Incarnation)> {
+fn old_leader_process(
+    group: RaftGroupId,
+    suspicion: Suspicion,
+    directory: &Directory,
+) -> Option<(NodeId, Incarnation)> {
     let was = suspicion.old_leader?;
     let lease = directory.partition(group).and_then(|p| p.lease);
     let holder = lease.filter(|lease| (lease.replica, lease.term) == (was.replica, was.term));
@@ -278,7 +295,7 @@ impl RecordBuilder<'_> {
     /// A record without the fields that depend on the outcome.
     fn base_record(
         &self,
-        group: GroupId,
+        group: RaftGroupId,
         progress: &FailoverProgress,
         since: BootTime,
         points: &[(&str, BootTime)],
@@ -297,7 +314,7 @@ impl RecordBuilder<'_> {
         Some(Failover {
             topic: self.directory.topic(partition.topic).map(|t| t.name.clone()).unwrap_or_default(),
             partition: partition.number.get(),
-            group_id: group.get(),
+            raft_group_id: group.get(),
             old_leader_node: suspicion.old_leader.map_or(0, |l| l.node.get()),
             old_term: suspicion.old_leader.map_or(0, |l| l.term.get()),
             cause: suspicion.cause.to_string(),
@@ -309,7 +326,7 @@ impl RecordBuilder<'_> {
         })
     }
 
-    fn withdrawn(&self, group: GroupId, progress: &FailoverProgress) -> Option<Failover> {
+    fn withdrawn(&self, group: RaftGroupId, progress: &FailoverProgress) -> Option<Failover> {
         let (suspicion, permit) = (progress.suspicion, progress.permits.first()?.1);
         let continued = progress.withdrawn?;
         let points = [("suspected", suspicion.detected_at), ("permit", permit), ("withdrawn", continued)];
@@ -318,7 +335,7 @@ impl RecordBuilder<'_> {
         Some(Failover { new_leader_node: node, new_term: term, withdrawn: true, ..draft })
     }
 
-    fn failover(&self, group: GroupId, progress: &FailoverProgress, winner: Winner) -> Option<Failover> {
+    fn failover(&self, group: RaftGroupId, progress: &FailoverProgress, winner: Winner) -> Option<Failover> {
         let (since, points) = phase_boundaries(progress, winner);
         let stalled =
             progress.suspicion.old_leader.and_then(|was| self.stalls.stalled_since(group, was.node, was.term));

@@ -10,7 +10,7 @@ const MS: fn(u64) -> Duration = Duration::from_millis;
 
 fn permit(epoch: u64) -> Permit {
     Permit {
-        group: GroupId(2),
+        group: RaftGroupId(2),
         epoch: PermitEpoch(epoch),
         candidate: ReplicaId(1),
         candidate_incarnation: Incarnation(1),
@@ -43,16 +43,16 @@ fn phases_add_up_even_if_the_winning_permit_precedes_the_death() {
     let t = BootTime(1_000_000_000_000);
     let suspicion = Suspicion { cause: Cause::Silence, old_leader: None, last_healthy: t, detected_at: t + MS(300) };
     let mut directory = Directory::default();
-    directory.apply_test_topic(GroupId(2), PartitionNo(0));
+    directory.apply_test_topic(RaftGroupId(2), PartitionNo(0));
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(1), suspicion, &directory, t + MS(310));
-    failovers.on_death(GroupId(2), suspicion, &directory, t + MS(400));
+    failovers.on_death(RaftGroupId(2), suspicion, &directory, t + MS(400));
     failovers.on_permit(&permit(2), suspicion, &directory, t + MS(405));
     let lease = Lease { replica: ReplicaId(1), term: Term(3), epoch: PermitEpoch(1), incarnation: Incarnation(1) };
-    failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(420));
+    failovers.on_lease(RaftGroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(420));
     failovers.on_routes_pushed(DirectoryVersion(8), t + MS(421));
     let timings = FailoverTimings {
-        group: GroupId(2),
+        group: RaftGroupId(2),
         term: Term(3),
         permit_epoch: PermitEpoch(1),
         elected: MS(100),
@@ -62,7 +62,7 @@ fn phases_add_up_even_if_the_winning_permit_precedes_the_death() {
         last_served: None,
     };
     failovers.on_election_timings(timings);
-    let progress = failovers.progress[&GroupId(2)].clone();
+    let progress = failovers.progress[&RaftGroupId(2)].clone();
     assert!(progress.routes_pushed.is_none(), "an older version does not count");
     failovers.on_routes_pushed(DirectoryVersion(9), t + MS(422));
     let records = finished(&mut failovers, &directory, &view(t), t + MS(500));
@@ -77,15 +77,15 @@ fn phases_add_up_even_if_the_winning_permit_precedes_the_death() {
 fn a_false_alarm_is_recorded_as_withdrawn_after_its_permit_expires() {
     let t = BootTime(1_000_000_000_000);
     let mut directory = Directory::default();
-    directory.apply_test_topic(GroupId(2), PartitionNo(0));
-    let node = directory.partition(GroupId(2)).expect("there").replicas[0].1;
+    directory.apply_test_topic(RaftGroupId(2), PartitionNo(0));
+    let node = directory.partition(RaftGroupId(2)).expect("there").replicas[0].1;
     let was = Some(crate::arbiter::Leader { node, replica: ReplicaId(1), term: Term(3) });
     let suspicion = Suspicion { cause: Cause::Silence, old_leader: was, last_healthy: t, detected_at: t + MS(1_500) };
     let mut view = view(t);
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(1), suspicion, &directory, t + MS(1_510));
     view.session_opened((node, Incarnation(1)), quorate_proto::ids::Ticket(1), t + MS(1_600), |_| true);
-    failovers.withdraw(GroupId(2), t + MS(1_600));
+    failovers.withdraw(RaftGroupId(2), t + MS(1_600));
     assert!(
         finished(&mut failovers, &directory, &view, t + MS(6_000)).is_empty(),
         "the permit may still elect a leader"
@@ -105,14 +105,14 @@ fn a_false_alarm_is_recorded_as_withdrawn_after_its_permit_expires() {
 fn a_new_suspicion_after_a_false_alarm_starts_a_new_failover() {
     let t = BootTime(1_000_000_000_000);
     let mut directory = Directory::default();
-    directory.apply_test_topic(GroupId(2), PartitionNo(0));
+    directory.apply_test_topic(RaftGroupId(2), PartitionNo(0));
     let suspicion = Suspicion { cause: Cause::Silence, old_leader: None, last_healthy: t, detected_at: t + MS(300) };
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(1), suspicion, &directory, t + MS(310));
-    failovers.withdraw(GroupId(2), t + MS(320));
+    failovers.withdraw(RaftGroupId(2), t + MS(320));
     let later = Suspicion { last_healthy: t + MS(60_000), detected_at: t + MS(60_300), ..suspicion };
     failovers.on_permit(&permit(2), later, &directory, t + MS(60_310));
-    let progress = &failovers.progress[&GroupId(2)];
+    let progress = &failovers.progress[&RaftGroupId(2)];
     assert_eq!(
         (progress.suspicion.last_healthy, progress.withdrawn),
         (later.last_healthy, None),
@@ -121,8 +121,8 @@ fn a_new_suspicion_after_a_false_alarm_starts_a_new_failover() {
     let records = finished(&mut failovers, &directory, &view(t), t + MS(60_311));
     assert!(matches!(records.as_slice(), [record] if record.withdrawn), "the false alarm is recorded: {records:?}");
     let lease = Lease { replica: ReplicaId(1), term: Term(4), epoch: PermitEpoch(2), incarnation: Incarnation(1) };
-    failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(60_320));
-    failovers.withdraw(GroupId(2), t + MS(60_330));
+    failovers.on_lease(RaftGroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(60_320));
+    failovers.withdraw(RaftGroupId(2), t + MS(60_330));
     let records = finished(&mut failovers, &directory, &view(t), t + MS(60_320) + RECORD_TIMEOUT);
     assert!(matches!(records.as_slice(), [record] if !record.withdrawn && record.new_term == 4), "{records:?}");
 }
@@ -133,12 +133,12 @@ fn a_new_suspicion_after_a_false_alarm_starts_a_new_failover() {
 fn timings_that_arrive_before_the_lease_are_kept() {
     let t = BootTime(1_000_000_000_000);
     let mut directory = Directory::default();
-    directory.apply_test_topic(GroupId(2), PartitionNo(0));
+    directory.apply_test_topic(RaftGroupId(2), PartitionNo(0));
     let suspicion = Suspicion { cause: Cause::Handoff, old_leader: None, last_healthy: t, detected_at: t };
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(7), suspicion, &directory, t);
     let timings = |term, epoch| FailoverTimings {
-        group: GroupId(2),
+        group: RaftGroupId(2),
         term: Term(term),
         permit_epoch: PermitEpoch(epoch),
         elected: MS(6),
@@ -152,7 +152,7 @@ fn timings_that_arrive_before_the_lease_are_kept() {
     failovers.on_election_timings(timings(3, 6));
     assert!(finished(&mut failovers, &directory, &view(t), t + MS(14)).is_empty(), "no lease is granted yet");
     let lease = Lease { replica: ReplicaId(1), term: Term(4), epoch: PermitEpoch(7), incarnation: Incarnation(1) };
-    failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(20));
+    failovers.on_lease(RaftGroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(20));
     failovers.on_routes_pushed(DirectoryVersion(9), t + MS(20));
     let records = finished(&mut failovers, &directory, &view(t), t + MS(21));
     let [record] = records.as_slice() else { panic!("one record: {records:?}") };
@@ -164,12 +164,12 @@ fn timings_that_arrive_before_the_lease_are_kept() {
 fn a_failover_is_recorded_even_if_the_next_one_supersedes_it() {
     let t = BootTime(1_000_000_000_000);
     let mut directory = Directory::default();
-    directory.apply_test_topic(GroupId(2), PartitionNo(0));
+    directory.apply_test_topic(RaftGroupId(2), PartitionNo(0));
     let first = Suspicion { cause: Cause::Handoff, old_leader: None, last_healthy: t, detected_at: t };
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(7), first, &directory, t);
     let lease = Lease { replica: ReplicaId(1), term: Term(4), epoch: PermitEpoch(7), incarnation: Incarnation(1) };
-    failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(20));
+    failovers.on_lease(RaftGroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(20));
     let next = Suspicion { last_healthy: t + MS(900), detected_at: t + MS(900), ..first };
     failovers.on_permit(&permit(8), next, &directory, t + MS(900));
     let records = finished(&mut failovers, &directory, &view(t), t + MS(901));
@@ -183,14 +183,14 @@ fn a_failover_begins_when_the_old_leader_last_served() {
     let began = |cause: Cause, last_us: i64, waited: bool| {
         let suspicion = Suspicion { cause, old_leader: None, last_healthy: t, detected_at: t + MS(390) };
         let mut directory = Directory::default();
-        directory.apply_test_topic(GroupId(2), PartitionNo(0));
+        directory.apply_test_topic(RaftGroupId(2), PartitionNo(0));
         let mut failovers = Failovers::default();
         failovers.on_permit(&permit(1), suspicion, &directory, t + MS(400));
         let lease = Lease { replica: ReplicaId(1), term: Term(3), epoch: PermitEpoch(1), incarnation: Incarnation(1) };
-        failovers.on_lease(GroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(410));
+        failovers.on_lease(RaftGroupId(2), NodeId(1), lease, DirectoryVersion(9), t + MS(410));
         failovers.on_routes_pushed(DirectoryVersion(9), t + MS(410));
         failovers.on_election_timings(FailoverTimings {
-            group: GroupId(2),
+            group: RaftGroupId(2),
             term: Term(3),
             permit_epoch: PermitEpoch(1),
             elected: MS(5),

@@ -402,7 +402,7 @@ impl TestCluster {
                 self.send_heartbeat(node);
             }
             if self.now.0 % 1_000_000_000 < 10_000_000 {
-                let groups: Vec<GroupId> = self.nodes[&node].reports.keys().copied().collect();
+                let groups: Vec<RaftGroupId> = self.nodes[&node].reports.keys().copied().collect();
                 self.request_leases(node, &groups);
             }
         }

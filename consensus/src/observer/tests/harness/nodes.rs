@@ -22,10 +22,10 @@ pub struct DataNode {
     pub free_bytes: u64,
     pub keys_max: u64,
     pub promised_keys_held: u64,
-    pub reports: BTreeMap<GroupId, ReplicaReport>,
+    pub reports: BTreeMap<RaftGroupId, ReplicaReport>,
     /// The node's cached copy of the directory (protocol M5).
     pub cached_directory: bytes::Bytes,
-    pub(super) members: BTreeMap<GroupId, Vec<(ReplicaId, NodeId)>>,
+    pub(super) members: BTreeMap<RaftGroupId, Vec<(ReplicaId, NodeId)>>,
     pub(super) next_heartbeat: BootTime,
     pub(super) seq: u64,
 }
@@ -128,7 +128,7 @@ impl TestCluster {
     }
 
     /// Requests leases for those of `groups` that the node leads.
-    pub fn request_leases(&mut self, id: NodeId, groups: &[GroupId]) {
+    pub fn request_leases(&mut self, id: NodeId, groups: &[RaftGroupId]) {
         let node = &self.nodes[&id];
         let items = groups.iter().filter_map(|g| node.reports.get(g)).filter(|r| r.role == Role::Leader);
         let items = items

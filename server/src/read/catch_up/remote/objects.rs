@@ -8,7 +8,7 @@ use futures::future::{BoxFuture, FutureExt, Shared};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_bucket::{BucketError, PartitionFolder};
 use quorate_consensus::partition::RemoteLog;
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::internal::{Extent, IndexPoint};
 use quorate_proto::tiering::ObjectName;
 use quorate_proto::time::LogTime;
@@ -22,7 +22,7 @@ const CACHED_OBJECTS: usize = 256;
 
 /// A read that any number of callers can await.
 pub(super) type SharedRead<T> = Shared<BoxFuture<'static, Result<Arc<T>, BucketError>>>;
-type Reads<T> = VecDeque<((GroupId, ObjectName), SharedRead<Vec<T>>)>;
+type Reads<T> = VecDeque<((RaftGroupId, ObjectName), SharedRead<Vec<T>>)>;
 
 /// The most recently used lists of one kind, including those that are still being read.
 #[derive(Default)]
@@ -35,7 +35,7 @@ impl<T: Send + Sync + 'static> ListCache<T> {
 
     fn get(
         &self,
-        key: (GroupId, ObjectName),
+        key: (RaftGroupId, ObjectName),
         read: impl Future<Output = Result<Vec<T>, BucketError>> + Send + 'static,
     ) -> SharedRead<Vec<T>> {
         let mut reads = self.reads();
@@ -66,7 +66,7 @@ pub(super) struct MetadataCache {
 /// One partition's objects, as of one version of its remote log.
 #[derive(Clone)]
 pub(super) struct Objects {
-    pub group: GroupId,
+    pub group: RaftGroupId,
     pub log: RemoteLog,
     pub folder: PartitionFolder,
     pub metadata: Arc<MetadataCache>,
@@ -136,7 +136,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_read_goes_on_without_its_caller_and_only_a_success_is_kept() {
-        let (cache, key) = (ListCache::<u8>::default(), (GroupId(1), ObjectName::RECOVERY));
+        let (cache, key) = (ListCache::<u8>::default(), (RaftGroupId(1), ObjectName::RECOVERY));
         for result in [Err(stopping()), Ok(vec![1])] {
             drop(cache.get(key, std::future::ready(result)));
             tokio::task::yield_now().await;

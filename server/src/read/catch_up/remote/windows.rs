@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::time::BootTime;
 
 use crate::read::catch_up::cache::BlockCache;
@@ -20,7 +20,7 @@ const MAX_DEPTH: usize = 16;
 const MAX_READERS: usize = 4_096;
 
 pub(super) type Cache = BlockCache<BlockId, Arc<Block>>;
-pub(super) type ReaderId = (GroupId, u64);
+pub(super) type ReaderId = (RaftGroupId, u64);
 
 struct Window {
     /// From the offset of the last fetch to the end of its response.
@@ -44,7 +44,7 @@ impl Windows {
     /// Continues or creates the reader at `offset`, which is in `range`, and releases the ranges that it has passed.
     pub fn seek(
         &mut self,
-        group: GroupId,
+        group: RaftGroupId,
         offset: Offset,
         range: ObjectRange,
         cache: &mut Cache,
@@ -69,7 +69,7 @@ impl Windows {
         id
     }
 
-    fn create(&mut self, group: GroupId, offset: Offset, cache: &mut Cache, now: BootTime) -> ReaderId {
+    fn create(&mut self, group: RaftGroupId, offset: Offset, cache: &mut Cache, now: BootTime) -> ReaderId {
         if self.readers.len() >= MAX_READERS {
             self.remove_idle(self.readers.values().map(|window| window.last_seen).min().unwrap_or(now), cache);
         }
@@ -116,7 +116,7 @@ impl Windows {
 }
 
 impl Window {
-    fn push(&mut self, group: GroupId, range: ObjectRange, cache: &mut Cache) {
+    fn push(&mut self, group: RaftGroupId, range: ObjectRange, cache: &mut Cache) {
         cache.watch(range.block_id(group));
         cache.claim(range.block_id(group));
         self.ranges.push_back(range);

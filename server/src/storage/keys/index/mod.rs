@@ -22,7 +22,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use quorate_consensus::node::effect::KeyLookupId;
 use quorate_consensus::partition::{BlockId, BlockName, KeyBlock, KeyIndexResults, KeyLocation, KeyTable};
-use quorate_proto::ids::{GroupId, LogIndex};
+use quorate_proto::ids::{LogIndex, RaftGroupId};
 use quorate_proto::key_run::KeyRun;
 
 use crate::storage::StorageError;
@@ -34,14 +34,14 @@ pub enum KeyNotice {
     /// A table of keys has been stored in the index.
     Indexed {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The locations of its keys.
         block: Arc<KeyBlock>,
     },
     /// A lookup has finished.
     Found {
         /// The group.
-        group: GroupId,
+        group: RaftGroupId,
         /// The lookup's ID.
         lookup: KeyLookupId,
         /// The keys.
@@ -52,7 +52,7 @@ pub enum KeyNotice {
 impl KeyNotice {
     /// The group that it concerns.
     #[must_use]
-    pub fn group(&self) -> GroupId {
+    pub fn group(&self) -> RaftGroupId {
         match self {
             Self::Indexed { group, .. } | Self::Found { group, .. } => *group,
         }
@@ -60,20 +60,20 @@ impl KeyNotice {
 }
 
 enum WriteJob {
-    Table { group: GroupId, table: Arc<KeyTable> },
-    RemoveBefore { group: GroupId, needed: LogIndex },
-    RemoveGroup { group: GroupId },
+    Table { group: RaftGroupId, table: Arc<KeyTable> },
+    RemoveBefore { group: RaftGroupId, needed: LogIndex },
+    RemoveGroup { group: RaftGroupId },
     Sweep,
 }
 
 struct LookupJob {
-    group: GroupId,
+    group: RaftGroupId,
     lookup: KeyLookupId,
     locations: Vec<KeyLocation>,
 }
 
 /// Blocks in use, by group: the same ones that the state machines hold.
-type Blocks = BTreeMap<(GroupId, BlockId), Arc<KeyBlock>>;
+type Blocks = BTreeMap<(RaftGroupId, BlockId), Arc<KeyBlock>>;
 
 struct Inner {
     store: Store,
@@ -114,7 +114,7 @@ impl KeyIndex {
     /// The runs cannot be read, or `Corrupt` if they hold other keys.
     pub fn load_or_rebuild(
         &self,
-        group: GroupId,
+        group: RaftGroupId,
         name: &BlockName,
         runs: impl FnOnce() -> Result<Vec<KeyRun>, StorageError>,
     ) -> Result<Arc<KeyBlock>, StorageError> {
@@ -137,24 +137,24 @@ impl KeyIndex {
     }
 
     /// Stores the keys of a table. The index answers with [`KeyNotice::Indexed`].
-    pub fn put(&self, group: GroupId, table: Arc<KeyTable>) {
+    pub fn put(&self, group: RaftGroupId, table: Arc<KeyTable>) {
         let _ = self.puts.send(WriteJob::Table { group, table });
     }
 
     /// Looks up keys. The index answers with [`KeyNotice::Found`].
-    pub fn find(&self, group: GroupId, lookup: KeyLookupId, locations: Vec<KeyLocation>) {
+    pub fn find(&self, group: RaftGroupId, lookup: KeyLookupId, locations: Vec<KeyLocation>) {
         let _ = self.finds.send(LookupJob { group, lookup, locations });
     }
 
     /// Removes the blocks of entries before `needed`, which no recoverable state uses any more.
-    pub fn remove_before(&self, group: GroupId, needed: LogIndex) {
+    pub fn remove_before(&self, group: RaftGroupId, needed: LogIndex) {
         if self.inner.has_blocks(group) {
             let _ = self.puts.send(WriteJob::RemoveBefore { group, needed });
         }
     }
 
     /// Removes all blocks of a deleted group.
-    pub fn remove_group(&self, group: GroupId) {
+    pub fn remove_group(&self, group: RaftGroupId) {
         if self.inner.has_blocks(group) {
             let _ = self.puts.send(WriteJob::RemoveGroup { group });
         }
@@ -162,7 +162,7 @@ impl KeyIndex {
 }
 
 /// The error for key runs that do not match the block in the checkpoint.
-fn mismatch_error(group: GroupId) -> StorageError {
+fn mismatch_error(group: RaftGroupId) -> StorageError {
     let what = "the keys do not match the checkpoint";
     StorageError::corrupt(Path::new(&format!("key runs of {group}")), 0, what)
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use quorate_consensus::partition::{BlockId, BlockName, IndexedKey, KeyBlock, KeyLocation, SortedKeys};
 use quorate_proto::control::DiskSpace;
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 
 /// sled's default of 1 GiB is meant for a dedicated database.
 const CACHE_BYTES: u64 = 32 << 20;
@@ -41,7 +41,7 @@ pub(super) struct Store {
     flushed_blob: AtomicU64,
 }
 
-fn key(kind: u8, group: GroupId, block: BlockId) -> [u8; 17] {
+fn key(kind: u8, group: RaftGroupId, block: BlockId) -> [u8; 17] {
     let mut key = [kind; 17];
     key[1..9].copy_from_slice(&group.get().to_be_bytes());
     key[9..].copy_from_slice(&block.0.to_be_bytes());
@@ -112,7 +112,7 @@ impl Store {
     }
 
     /// Stores a block. Returns false if it could not be stored.
-    pub fn put(&self, group: GroupId, block: &KeyBlock, keys: &SortedKeys) -> bool {
+    pub fn put(&self, group: RaftGroupId, block: &KeyBlock, keys: &SortedKeys) -> bool {
         if DiskSpace::from_number(self.space_level.load(Ordering::Relaxed)) != DiskSpace::Sufficient {
             return false;
         }
@@ -141,7 +141,7 @@ impl Store {
     }
 
     /// Loads a block's in-memory summary, if it is stored and matches `name`.
-    pub fn block(&self, group: GroupId, name: &BlockName) -> Option<KeyBlock> {
+    pub fn block(&self, group: RaftGroupId, name: &BlockName) -> Option<KeyBlock> {
         let bytes = self.with(|db| {
             let mut bytes = Vec::new();
             for piece in db.scan_prefix(key(b's', group, name.id)).values() {
@@ -153,7 +153,7 @@ impl Store {
     }
 
     /// Reads the key at a location. `None` if it is missing or damaged.
-    pub fn key(&self, group: GroupId, block: &KeyBlock, location: KeyLocation) -> Option<IndexedKey> {
+    pub fn key(&self, group: RaftGroupId, block: &KeyBlock, location: KeyLocation) -> Option<IndexedKey> {
         let at = location.slot as usize;
         let name = numbered(key(b'k', group, location.block), at / PAGE_KEYS);
         let value = self.with(|db| db.get(name))??;
@@ -168,7 +168,7 @@ impl Store {
     }
 
     /// Removes a block. This is not atomic, so the next start sweeps up what a crash leaves.
-    pub fn remove_block(&self, group: GroupId, id: BlockId) {
+    pub fn remove_block(&self, group: RaftGroupId, id: BlockId) {
         self.with(|db| {
             for kind in [b's', b'k', b'b'] {
                 remove(db, key(kind, group, id))?;
@@ -197,11 +197,11 @@ impl Store {
     }
 
     /// Lists every block of which any part may be stored.
-    pub fn blocks(&self) -> Vec<(GroupId, BlockId)> {
+    pub fn blocks(&self) -> Vec<(RaftGroupId, BlockId)> {
         let word = |key: &[u8], at: usize| Some(u64::from_be_bytes(key.get(at..at + 8)?.try_into().ok()?));
         let found = self.with(|db| {
             let keys: sled::Result<Vec<sled::IVec>> = db.scan_prefix(b"b").keys().collect();
-            Ok(keys?.iter().filter_map(|key| Some((GroupId(word(key, 1)?), BlockId(word(key, 9)?)))).collect())
+            Ok(keys?.iter().filter_map(|key| Some((RaftGroupId(word(key, 1)?), BlockId(word(key, 9)?)))).collect())
         });
         found.unwrap_or_default()
     }

@@ -17,7 +17,7 @@ use quorate_proto::time::LogTime;
 use super::*;
 use crate::storage::{Checkpoint, Storage, StorageHandle, StorageNotice, StorageSettings, StorageThreads};
 
-const GROUP: GroupId = GroupId(9);
+const GROUP: RaftGroupId = RaftGroupId(9);
 /// Keys per entry.
 const KEYS: u64 = 300;
 

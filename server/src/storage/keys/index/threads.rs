@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_consensus::partition::{BlockId, KeyBlock, KeyIndexResults, KeyLocation, SortedKeys};
 use quorate_host::space::is_resource_exhausted;
-use quorate_proto::ids::GroupId;
+use quorate_proto::ids::RaftGroupId;
 
 use super::{Inner, KeyIndex, KeyIndexWorkers, KeyNotice, LookupJob, WriteJob};
 use crate::storage::{StorageError, StorageHandle};
@@ -86,11 +86,11 @@ impl Inner {
         }
     }
 
-    pub(super) fn has_blocks(&self, group: GroupId) -> bool {
+    pub(super) fn has_blocks(&self, group: RaftGroupId) -> bool {
         self.blocks.read().range(group_range(group)).next().is_some()
     }
 
-    fn remove_if(&self, group: GroupId, gone: impl Fn(&KeyBlock) -> bool) {
+    fn remove_if(&self, group: RaftGroupId, gone: impl Fn(&KeyBlock) -> bool) {
         let mut blocks = self.blocks.write();
         let own = blocks.range(group_range(group));
         let ids: Vec<BlockId> = own.filter(|(_, block)| gone(block)).map(|((_, id), _)| *id).collect();
@@ -105,7 +105,7 @@ impl Inner {
     /// needed.
     fn find(
         &self,
-        group: GroupId,
+        group: RaftGroupId,
         places: &[KeyLocation],
         storage: &StorageHandle,
     ) -> Result<KeyIndexResults, StorageError> {
@@ -131,7 +131,7 @@ impl Inner {
     /// Returns `None` if its key runs no longer exist.
     fn rebuild(
         &self,
-        group: GroupId,
+        group: RaftGroupId,
         block: &KeyBlock,
         storage: &StorageHandle,
     ) -> Result<Option<SortedKeys>, StorageError> {
@@ -147,18 +147,18 @@ impl Inner {
         Ok(Some(keys))
     }
 
-    pub(super) fn block(&self, group: GroupId, id: BlockId) -> Option<Arc<KeyBlock>> {
+    pub(super) fn block(&self, group: RaftGroupId, id: BlockId) -> Option<Arc<KeyBlock>> {
         self.blocks.read().get(&(group, id)).cloned()
     }
 
     /// Registers a block and returns it. If the block is already registered, the existing one is kept, because a state
     /// machine may rely on its key locations.
-    pub(super) fn register(&self, group: GroupId, block: KeyBlock) -> Arc<KeyBlock> {
+    pub(super) fn register(&self, group: RaftGroupId, block: KeyBlock) -> Arc<KeyBlock> {
         let mut blocks = self.blocks.write();
         Arc::clone(blocks.entry((group, block.name().id)).or_insert_with(|| Arc::new(block)))
     }
 }
 
-fn group_range(group: GroupId) -> RangeInclusive<(GroupId, BlockId)> {
+fn group_range(group: RaftGroupId) -> RangeInclusive<(RaftGroupId, BlockId)> {
     (group, BlockId(0))..=(group, BlockId(u64::MAX))
 }

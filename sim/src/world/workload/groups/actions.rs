@@ -8,7 +8,7 @@ use quorate_consensus::node::OffsetsCall;
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::policy::Policy;
 use quorate_proto::groups::GroupName;
-use quorate_proto::ids::{GroupId, Offset};
+use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::v1;
 
 use super::ConsumerEvent;
@@ -114,7 +114,7 @@ impl<P: Policy> World<P> {
 
     /// Reads the group's offsets from the partitions' leaders. `None` if one has no leader.
     fn read_offsets(&self, group: &GroupName) -> Option<Vec<v1::PartitionReset>> {
-        let read = |(partition, id): (u32, &GroupId)| {
+        let read = |(partition, id): (u32, &RaftGroupId)| {
             let leader = self.checkers.serving.holder(self.now, *id)?;
             let state = self.nodes[&leader].process.as_ref()?.core.state_machine(*id)?;
             let v1::DescribeOffsetsResponse { progress, low_watermark, high_watermark, .. } =

@@ -9,7 +9,7 @@ use quorate_client::core::leader_tracker::RetryClass;
 use quorate_client::core::start_at::StartAt;
 use quorate_consensus::node::{NodeEvent, OffsetsCall, OffsetsReport, OffsetsRequest, OffsetsResponse};
 use quorate_consensus::policy::Policy;
-use quorate_proto::ids::{GroupEpoch, GroupId, MemberId, NodeId, Offset, Ticket};
+use quorate_proto::ids::{GroupEpoch, MemberId, NodeId, Offset, RaftGroupId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 
@@ -68,7 +68,7 @@ pub(super) struct NodeCalls {
     /// The calls in a core, each with the highest claim that had been acknowledged when it arrived.
     in_core: BTreeMap<(NodeId, Ticket), (Call, GroupEpoch)>,
     /// The fetches that wait for records, by node, partition and member host.
-    long_polls: BTreeMap<(NodeId, GroupId), BTreeMap<u64, Call>>,
+    long_polls: BTreeMap<(NodeId, RaftGroupId), BTreeMap<u64, Call>>,
 }
 
 fn refusal(reason: Reason, what: &str) -> Refusal {
@@ -209,14 +209,14 @@ impl<P: Policy> World<P> {
         self.consumers.at_nodes.in_core.insert((node, ticket), (call, fence));
     }
 
-    pub(super) fn post_offsets_call(&mut self, node: NodeId, group: GroupId, call: OffsetsCall) -> Ticket {
+    pub(super) fn post_offsets_call(&mut self, node: NodeId, group: RaftGroupId, call: OffsetsCall) -> Ticket {
         let (ticket, principal) = (Ticket(self.fresh_id()), "consumer@sim".to_owned());
         self.post_to_node(node, NodeEvent::Offsets(Box::new(OffsetsRequest { ticket, group, principal, call })));
         ticket
     }
 
     /// Returns the partition if `ticket` belongs to an empty commit, which only an unfenced leader may answer.
-    pub(crate) fn polled_partition(&self, node: NodeId, ticket: Ticket) -> Option<GroupId> {
+    pub(crate) fn polled_partition(&self, node: NodeId, ticket: Ticket) -> Option<RaftGroupId> {
         let (call, _) = self.consumers.at_nodes.in_core.get(&(node, ticket))?;
         matches!(&call.request, Request::Commit(commit) if commit.sequence == 0).then_some(call.cursor.partition)
     }
@@ -298,7 +298,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Serves the fetches that wait for the records that the replica has just appended.
-    pub(crate) fn wake_fetches(&mut self, node: NodeId, partition: GroupId) {
+    pub(crate) fn wake_fetches(&mut self, node: NodeId, partition: RaftGroupId) {
         let waiting = self.consumers.at_nodes.long_polls.remove(&(node, partition)).unwrap_or_default();
         waiting.into_values().for_each(|call| self.serve_read(node, call));
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use quorate_client::core::group::Response;
 use quorate_consensus::policy::Policy;
-use quorate_proto::ids::{GroupId, LogIndex, NodeId, Offset};
+use quorate_proto::ids::{LogIndex, NodeId, Offset, RaftGroupId};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
 
@@ -51,9 +51,9 @@ pub(crate) struct GroupWorkload {
     /// Most members of the second group join as Kafka coordinators, and so exclude each other (protocol G7).
     has_kafka_coordinators: bool,
     /// The applied index at which the checkers last inspected each replica.
-    checked: BTreeMap<(NodeId, GroupId), LogIndex>,
+    checked: BTreeMap<(NodeId, RaftGroupId), LogIndex>,
     /// Each partition's high watermark when the producer stopped. The groups must consume that much.
-    due: BTreeMap<GroupId, Offset>,
+    due: BTreeMap<RaftGroupId, Offset>,
 }
 
 impl<P: Policy> World<P> {
