@@ -53,17 +53,17 @@ failovers:       ## check that abandoned records are resolved: 1 000 simulated f
 	@FAILOVERS=100 $(CARGO) test --quiet --workspace --test timing abandoned_records -- --nocapture
 
 sim:             ## simulate a cluster: many seeds, or one with its trace: make sim SEED=42 MODE=voter-restart
-	@$(CARGO) run --quiet $(if $(SEED),,--release) -p quorate-sim -- \
+	@$(CARGO) run --quiet $(if $(SEED),,--profile sim) -p quorate-sim -- \
 		$(if $(SEED),--seed $(SEED),--seeds $(SEEDS)) $(if $(MODE),--mode $(MODE))
 
 sim-mutants:     ## disable each protocol rule in turn; the expected checker must catch it
-	@$(CARGO) run --quiet --release -p quorate-sim -- --mutants
+	@$(CARGO) run --quiet --profile sim -p quorate-sim -- --mutants
 
 sim-long:        ## simulate fresh seeds for HOURS=1
-	@$(CARGO) run --quiet --release -p quorate-sim -- --hours $(HOURS) $(if $(MODE),--mode $(MODE))
+	@$(CARGO) run --quiet --profile sim -p quorate-sim -- --hours $(HOURS) $(if $(MODE),--mode $(MODE))
 
 sim-quiet:       ## simulate HOURS=4 without faults; no failover may happen
-	@$(CARGO) run --quiet --release -p quorate-sim -- --quiet $(HOURS)
+	@$(CARGO) run --quiet --profile sim -p quorate-sim -- --quiet $(HOURS)
 
 fuzz:            ## fuzz the parsers of untrusted bytes, ten minutes each: make fuzz TARGET=batch MINUTES=1
 	@CARGO="$(CARGO)" TARGET="$(TARGET)" MINUTES="$(MINUTES)" INPUT="$(INPUT)" .ci/fuzz

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::Parser;
 use quorate_sim::mutant::{simulate as play_mutant, test_all_mutants, MutantResult, MUTANTS};
 use quorate_sim::plan::Mode;
-use quorate_sim::runner::{mode_of, simulate, simulate_batch, simulate_failovers, simulate_quiet, ProductionPolicy};
+use quorate_sim::runner::{mode_of, simulate, simulate_batch, simulate_failovers, simulate_quiet};
 use quorate_sim::trace::TraceMode;
 
 /// Runs allocate heavily, so use a fast allocator.
@@ -65,7 +65,7 @@ fn main() -> ExitCode {
         trace(seed, mode_of(seed, &modes))
     } else {
         let (seeds, time) = batch(&arguments);
-        let summary = simulate_batch::<ProductionPolicy>(seeds, &modes, time);
+        let summary = simulate_batch(seeds, &modes, time);
         println!("{summary}");
         summary.is_clean()
     };
@@ -95,7 +95,7 @@ fn batch(arguments: &Arguments) -> (Range<u64>, Option<Duration>) {
 }
 
 fn trace(seed: u64, mode: Mode) -> bool {
-    let outcome = simulate::<ProductionPolicy>(seed, mode, TraceMode::Print);
+    let outcome = simulate(seed, mode, TraceMode::Print);
     println!("exercised: {}", outcome.coverage);
     match &outcome.violation {
         Some(violation) => println!("seed {seed} {mode}: {violation}"),

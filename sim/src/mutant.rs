@@ -1,14 +1,10 @@
 //! Mutation testing: the production code with one protocol rule disabled. The expected checker must catch each mutant.
-//!
-//! All mutants share one policy type, so that the cores are compiled twice instead of once per mutant. [`Mutated`]
-//! disables the rule that is selected for the current thread's run.
 
-use std::cell::Cell;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Mutex;
 
-use quorate_consensus::policy::{Policy, Rule};
+use quorate_consensus::rule::Rule;
 
 use crate::checker::delivery::{duplicates, key_outcomes, linearizability, ordering};
 use crate::checker::durability::{acknowledged, corrupt_replicas, expiry, majority, tiered_records};
@@ -22,20 +18,6 @@ use crate::checker::replication::{leader_completeness, offsets};
 use crate::plan::Mode;
 use crate::trace::TraceMode;
 use crate::world::{RunResult, World};
-
-thread_local! {
-    static DISABLED_RULE: Cell<Option<Rule>> = const { Cell::new(None) };
-}
-
-/// The production policy without the rule that [`simulate`] selected.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Mutated;
-
-impl Policy for Mutated {
-    fn enforces(rule: Rule) -> bool {
-        DISABLED_RULE.get() != Some(rule)
-    }
-}
 
 /// A disabled rule, the mode that targets it, and the checkers that should catch it.
 #[derive(Clone, Copy, Debug)]
@@ -219,10 +201,8 @@ const KNOWN_SEEDS: &[(Rule, u64)] = &[
 /// Simulates one run with `rule` disabled.
 #[must_use]
 pub fn simulate(rule: Rule, seed: u64, mode: Mode, lines: TraceMode) -> RunResult {
-    DISABLED_RULE.set(Some(rule));
-    let outcome = World::<Mutated>::new(seed, mode, lines).run();
-    DISABLED_RULE.set(None);
-    outcome
+    let _disabled = rule.disable();
+    World::new(seed, mode, lines).run()
 }
 
 /// The result of testing one mutant.

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use quorate_consensus::policy::{Policy, Production};
 use rustix::time::{clock_gettime, ClockId};
 
 use crate::checker::min_coverage;
@@ -18,22 +17,19 @@ use crate::plan::Mode;
 use crate::trace::TraceMode;
 use crate::world::{RunResult, World};
 
-/// The production policy, with all protocol rules enabled.
-pub type ProductionPolicy = Production;
-
 /// A batch stops after this many failed runs.
 const MAX_FAILURES: usize = 20;
 
 /// Simulates one run.
 #[must_use]
-pub fn simulate<P: Policy>(seed: u64, mode: Mode, lines: TraceMode) -> RunResult {
-    World::<P>::new(seed, mode, lines).run()
+pub fn simulate(seed: u64, mode: Mode, lines: TraceMode) -> RunResult {
+    World::new(seed, mode, lines).run()
 }
 
 /// Simulates `count` consecutive failovers with one producer, optionally with a short delivery timeout.
 #[must_use]
 pub fn simulate_failovers(seed: u64, count: u64, short_timeout: bool) -> RunResult {
-    World::<ProductionPolicy>::failovers(seed, count, short_timeout, TraceMode::Off).run()
+    World::failovers(seed, count, short_timeout, TraceMode::Off).run()
 }
 
 /// Simulates a fault-free period under each kind of background load, in parallel.
@@ -41,12 +37,7 @@ pub fn simulate_failovers(seed: u64, count: u64, short_timeout: bool) -> RunResu
 pub fn simulate_quiet(seed: u64, duration: Duration) -> Vec<(BackgroundLoad, RunResult)> {
     std::thread::scope(|scope| {
         let running = BackgroundLoad::ALL.map(|load| {
-            (
-                load,
-                scope.spawn(move || {
-                    World::<ProductionPolicy>::quiet(seed, quiet::plan(duration, load), TraceMode::Off).run()
-                }),
-            )
+            (load, scope.spawn(move || World::quiet(seed, quiet::plan(duration, load), TraceMode::Off).run()))
         });
         running.into_iter().map(|(load, run)| (load, run.join().expect("a run ends"))).collect()
     })
@@ -129,7 +120,7 @@ impl fmt::Display for Summary {
 
 /// Runs the seeds on all CPU cores, until all are done, too many have failed, or the time is up.
 #[must_use]
-pub fn simulate_batch<P: Policy>(seeds: Range<u64>, modes: &[Mode], time: Option<Duration>) -> Summary {
+pub fn simulate_batch(seeds: Range<u64>, modes: &[Mode], time: Option<Duration>) -> Summary {
     let (next, all) = (AtomicU64::new(seeds.start), seeds.end - seeds.start);
     let summary = Mutex::new(Summary::default());
     let progress = Progress::new(all);
@@ -141,7 +132,7 @@ pub fn simulate_batch<P: Policy>(seeds: Range<u64>, modes: &[Mode], time: Option
                 if seed >= seeds.end || time.is_some_and(|time| progress.began.elapsed() >= time) {
                     return;
                 }
-                let outcome = simulate::<P>(seed, mode_of(seed, modes), TraceMode::Off);
+                let outcome = simulate(seed, mode_of(seed, modes), TraceMode::Off);
                 let mut summary = summary.lock().expect("no thread panics while it holds the summary");
                 progress.failed(&outcome);
                 summary.add(outcome);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_consensus::why::Runbook;
+use quorate_consensus::runbook::Runbook;
 use serde::Deserialize;
 
 /// Crate → our crates that it may depend on.

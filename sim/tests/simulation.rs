@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quorate_sim::mutant::test_all_mutants;
 use quorate_sim::plan::Mode;
 use quorate_sim::regressions;
-use quorate_sim::runner::{simulate, simulate_batch, simulate_failovers, simulate_quiet, ProductionPolicy};
+use quorate_sim::runner::{simulate, simulate_batch, simulate_failovers, simulate_quiet};
 use quorate_sim::trace::TraceMode;
 
 /// Number of seeds that `make test` runs, spread over the modes.
@@ -20,7 +20,7 @@ const MUTANT_SEEDS: u64 = 2_000;
 #[test]
 fn the_same_seed_twice_gives_the_same_trace() {
     for mode in Mode::ALL {
-        let traced = |seed| simulate::<ProductionPolicy>(seed, mode, TraceMode::Hash);
+        let traced = |seed| simulate(seed, mode, TraceMode::Hash);
         let (first, second) = (traced(11), traced(11));
         assert_eq!(first.digest, second.digest, "mode {mode}");
         assert_ne!(first.digest, traced(12).digest, "another seed is another run");
@@ -29,14 +29,14 @@ fn the_same_seed_twice_gives_the_same_trace() {
 
 #[test]
 fn invariants_hold_for_a_few_seeds_of_every_mode() {
-    let summary = simulate_batch::<ProductionPolicy>(0..QUICK, &Mode::ALL, None);
+    let summary = simulate_batch(0..QUICK, &Mode::ALL, None);
     assert!(summary.failed.is_empty(), "{summary}");
 }
 
 #[test]
 #[ignore = "long: thousands of simulated runs"]
 fn invariants_hold_for_fixed_seeds() {
-    let summary = simulate_batch::<ProductionPolicy>(0..FIXED, &Mode::ALL, None);
+    let summary = simulate_batch(0..FIXED, &Mode::ALL, None);
     println!("{summary}");
     assert!(summary.is_clean(), "{summary}");
 }
@@ -46,7 +46,7 @@ fn invariants_hold_for_fixed_seeds() {
 fn invariants_hold_for_fresh_seeds() {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970");
     let from = now.as_secs() * 1_000;
-    let summary = simulate_batch::<ProductionPolicy>(from..from + FRESH, &Mode::ALL, None);
+    let summary = simulate_batch(from..from + FRESH, &Mode::ALL, None);
     println!("{summary}");
     assert!(summary.failed.is_empty(), "{summary}");
 }
@@ -87,7 +87,7 @@ fn a_producer_with_a_short_timeout_abandons_records_and_resolves_them() {
 #[test]
 fn regression_seeds_pass() {
     for known in regressions::all().expect("the list can be read") {
-        let outcome = simulate::<ProductionPolicy>(known.seed, known.mode, TraceMode::Off);
+        let outcome = simulate(known.seed, known.mode, TraceMode::Off);
         assert_eq!(outcome.violation, None, "{} {} {}: {}", known.date, known.mode, known.seed, known.description);
     }
 }

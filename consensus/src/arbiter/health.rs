@@ -10,7 +10,7 @@ use quorate_proto::time::BootTime;
 use super::view::ClusterView;
 use crate::directory::{Directory, Partition};
 use crate::lease::LeaseTable;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 use crate::timing::Timing;
 
 /// What started a failover. The texts are part of the failover record.
@@ -108,9 +108,9 @@ pub struct DecisionInputs<'a> {
 }
 
 impl<'a> DecisionInputs<'a> {
-    /// Builds the inputs with the rules that `P` enforces.
+    /// Builds the inputs with the rules that are enforced.
     #[must_use]
-    pub fn new<P: Policy>(
+    pub fn new(
         directory: &'a Directory,
         view: &'a ClusterView,
         leases: &'a LeaseTable,
@@ -118,7 +118,7 @@ impl<'a> DecisionInputs<'a> {
         now: BootTime,
     ) -> Self {
         let (demote_failed_candidates, require_healthy_target) =
-            (P::enforces(Rule::FailedCandidateLast), P::enforces(Rule::HealthyHandoffTarget));
+            (Rule::FailedCandidateLast.is_enforced(), Rule::HealthyHandoffTarget.is_enforced());
         Self {
             directory,
             view,
@@ -127,7 +127,7 @@ impl<'a> DecisionInputs<'a> {
             now,
             demote_failed_candidates,
             require_healthy_target,
-            move_slow_leaders: P::enforces(Rule::SlowLeaderMoves),
+            move_slow_leaders: Rule::SlowLeaderMoves.is_enforced(),
         }
     }
 }

@@ -14,7 +14,7 @@ use quorate_proto::v1::{AuditRecord, Failover, Reason};
 
 use super::command::{CommandKind, DirectoryCommand, Lease, Placement};
 use super::{Directory, Node, Partition, Topic, MAX_FAILOVER_RECORDS, MAX_PARTITIONS};
-use crate::policy::{Policy, Production, Rule};
+use crate::rule::Rule;
 
 /// The effect of an applied command.
 #[derive(Clone, Debug, PartialEq)]
@@ -91,11 +91,6 @@ pub(super) type ApplyResult = Result<Applied, Refusal>;
 impl Directory {
     /// Applies the command at `index`, which must be greater than the last applied index.
     pub fn apply(&mut self, index: LogIndex, term: Term, command: DirectoryCommand) -> ApplyOutcome {
-        self.apply_as::<Production>(index, term, command)
-    }
-
-    /// Like [`Self::apply`], under the policy `P`.
-    pub fn apply_as<P: Policy>(&mut self, index: LogIndex, term: Term, command: DirectoryCommand) -> ApplyOutcome {
         self.skip_to(index, term);
         let version = self.version;
         let DirectoryCommand { at, operation, call, kind } = command;
@@ -104,7 +99,7 @@ impl Directory {
         let mut record = call.map_or_else(AuditRecord::default, |call| *call);
         let result = match kind {
             CommandKind::Bootstrap(cluster) => self.bootstrap(cluster, at),
-            CommandKind::Register(hello) => self.register::<P>(*hello),
+            CommandKind::Register(hello) => self.register(*hello),
             CommandKind::CreateTopic { name, topic, partitions, retention, partitioner, recovered_groups } => {
                 let (groups, recovered) = (Vec::new(), recovered_groups.is_some());
                 let topic =
@@ -112,7 +107,7 @@ impl Directory {
                 self.create_topic(operation, topic, &partitions, &recovered_groups.unwrap_or_default())
             }
             CommandKind::Topic(command) => self.topic_command(at, operation, command, &mut record.effect),
-            CommandKind::ConsumerGroup(command) => self.group_command::<P>(operation, command, &mut record),
+            CommandKind::ConsumerGroup(command) => self.group_command(operation, command, &mut record),
             CommandKind::IssuePermits { death, permits } => Ok(self.issue_permits(death, permits)),
             CommandKind::GrantLease { group, lease } => Ok(self.grant_lease(group, lease)),
             CommandKind::Release { group, replica, term, .. } => Ok(self.release(group, replica, term)),
@@ -124,7 +119,7 @@ impl Directory {
             CommandKind::Failover(failover) => Ok(self.record_failover(*failover)),
             CommandKind::SetDraining { node, draining } => Ok(self.set_draining(node, draining)),
             CommandKind::SetPin { group, node } => self.set_pin(group, node),
-            CommandKind::Scaling(command) => self.scaling_command::<P>(at, operation, command),
+            CommandKind::Scaling(command) => self.scaling_command(at, operation, command),
             CommandKind::SetConfig { key, value } => Ok(self.set_config(operation, key, value)),
             CommandKind::Access(change) => self.change_access(operation, &change),
             CommandKind::Audit(records) => {
@@ -249,12 +244,12 @@ impl Directory {
         Ok(Applied::Bootstrapped)
     }
 
-    fn register<P: Policy>(&mut self, mut hello: Hello) -> ApplyResult {
+    fn register(&mut self, mut hello: Hello) -> ApplyResult {
         hello.cluster = ClusterId::NONE;
         self.check_registration(&hello)?;
         let id = hello.node;
         let last = self.nodes.get(&id).map(Node::incarnation).unwrap_or_default();
-        let older_still_leads = P::enforces(Rule::DeathPerLock) && self.older_incarnation_leads(id, last);
+        let older_still_leads = Rule::DeathPerLock.is_enforced() && self.older_incarnation_leads(id, last);
         let Some(node) = self.nodes.get_mut(&id) else {
             self.nodes.insert(id, Node { registration: hello, dead_incarnation: Incarnation::ZERO, draining: false });
             self.bump_topology();
@@ -265,12 +260,12 @@ impl Directory {
         }
         // The older incarnation is dead if the newer one holds the same lock on the same boot (protocol S2).
         let older = node.registration.incarnation;
-        let same_lock = holds_same_lock(&node.registration.lock, &hello.lock) || !P::enforces(Rule::DeathProof);
+        let same_lock = holds_same_lock(&node.registration.lock, &hello.lock) || !Rule::DeathProof.is_enforced();
         let proven = older < hello.incarnation && same_lock && older > node.dead_incarnation && !older_still_leads;
         let replaced = node.registration.disk != hello.disk;
         node.registration = hello;
         self.bump_topology();
-        if replaced && P::enforces(Rule::NewIdAfterLoss) {
+        if replaced && Rule::NewIdAfterLoss.is_enforced() {
             self.mark_replicas_lost(id);
         }
         if proven {

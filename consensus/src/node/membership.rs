@@ -7,10 +7,9 @@ use quorate_proto::control::ChangeReport;
 use quorate_proto::time::BootTime;
 
 use crate::node::local::LocalReplica;
-use crate::policy::Policy;
 
 /// The progress of the assigned change, if there is one.
-pub(crate) fn change_report<P: Policy>(local: &LocalReplica<P>, now: BootTime) -> Option<ChangeReport> {
+pub(crate) fn change_report(local: &LocalReplica, now: BootTime) -> Option<ChangeReport> {
     local.assignment().change.as_ref().and_then(|change| local.raft().change_report(now, change))
 }
 
@@ -22,7 +21,7 @@ pub(crate) struct MembershipReconciler {
 
 impl MembershipReconciler {
     /// A leader takes the next step, or finishes what an earlier leader began. Any progress is reported at once.
-    pub(crate) fn reconcile<P: Policy>(&mut self, local: &mut LocalReplica<P>, now: BootTime) {
+    pub(crate) fn reconcile(&mut self, local: &mut LocalReplica, now: BootTime) {
         if local.is_leader() {
             let change = local.assignment().change;
             let same_node = change.is_some_and(|change| local.node_of(change.remove) == Some(change.node));

@@ -12,7 +12,6 @@ use quorate_proto::ids::RaftGroupId;
 use quorate_proto::time::BootTime;
 
 use crate::node::partition_replica::PartitionReplica;
-use crate::policy::Policy;
 
 /// A gap of more tick intervals than this between two ticks means that the process was paused.
 const PAUSE_TICKS: u32 = 4;
@@ -69,7 +68,7 @@ impl Scheduler {
     }
 
     /// The partition has no work left in this iteration: schedules its next tick, and a report if it asked for one.
-    pub(crate) fn schedule<P: Policy>(&mut self, partition: &mut PartitionReplica<P>, now: BootTime) {
+    pub(crate) fn schedule(&mut self, partition: &mut PartitionReplica, now: BootTime) {
         let group = partition.local().group();
         if partition.local_mut().take_report_request() {
             self.queue_report(group);
@@ -84,7 +83,7 @@ impl Scheduler {
     }
 
     /// Queues the partition for the end of this iteration, at most once.
-    pub(crate) fn queue_flush<P: Policy>(&mut self, partition: &mut PartitionReplica<P>) {
+    pub(crate) fn queue_flush(&mut self, partition: &mut PartitionReplica) {
         if partition.wake_state().queue_flush() {
             self.to_flush.push(partition.local().group());
         }

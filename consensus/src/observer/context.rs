@@ -20,15 +20,14 @@ use crate::arbiter::{ClusterView, DecisionInputs};
 use crate::directory::{bounded, CommandKind, Directory, DirectoryCommand};
 use crate::effect::ReplicaEffect;
 use crate::lease::LeaseTable;
-use crate::policy::Policy;
 use crate::replica::{ProposeError, Replica};
 
 /// The state on which every part bases its decisions. Parts change it only through the methods of [`Context`].
 #[derive(Debug)]
-pub struct SharedState<P: Policy> {
+pub struct SharedState {
     pub cfg: ObserverConfig,
     /// The replicated directory.
-    pub log: DirectoryLog<P>,
+    pub log: DirectoryLog,
     /// The latest reports of the data nodes and of the other observers.
     pub view: ClusterView,
     pub clock: ClusterClock,
@@ -39,8 +38,8 @@ pub struct SharedState<P: Policy> {
     denials: DenialQueue,
 }
 
-impl<P: Policy> SharedState<P> {
-    pub fn new(cfg: ObserverConfig, log: DirectoryLog<P>, now: BootTime) -> Self {
+impl SharedState {
+    pub fn new(cfg: ObserverConfig, log: DirectoryLog, now: BootTime) -> Self {
         Self {
             log,
             view: ClusterView::new(cfg.members.len(), &cfg.timing, now),
@@ -53,7 +52,7 @@ impl<P: Policy> SharedState<P> {
         }
     }
 
-    pub fn context<'a>(&'a mut self, now: BootTime, out: &'a mut Vec<ObserverEffect>) -> Context<'a, P> {
+    pub fn context<'a>(&'a mut self, now: BootTime, out: &'a mut Vec<ObserverEffect>) -> Context<'a> {
         Context { state: self, now, out }
     }
 
@@ -67,7 +66,7 @@ impl<P: Policy> SharedState<P> {
 
     /// The inputs of the arbiter's decisions.
     pub fn inputs_at(&self, now: BootTime) -> DecisionInputs<'_> {
-        DecisionInputs::new::<P>(self.directory(), &self.view, &self.lease_table, &self.cfg.timing, now)
+        DecisionInputs::new(self.directory(), &self.view, &self.lease_table, &self.cfg.timing, now)
     }
 
     /// What is known about an observer: its own configuration, or a peer's latest gossip.
@@ -126,21 +125,21 @@ pub struct AdminCall {
 }
 
 /// What a part borrows while it handles one event. It dereferences to the read-only [`SharedState`].
-pub struct Context<'a, P: Policy> {
-    state: &'a mut SharedState<P>,
+pub struct Context<'a> {
+    state: &'a mut SharedState,
     pub now: BootTime,
     out: &'a mut Vec<ObserverEffect>,
 }
 
-impl<P: Policy> Deref for Context<'_, P> {
-    type Target = SharedState<P>;
+impl Deref for Context<'_> {
+    type Target = SharedState;
 
     fn deref(&self) -> &Self::Target {
         self.state
     }
 }
 
-impl<P: Policy> Context<'_, P> {
+impl Context<'_> {
     /// The inputs of the arbiter's decisions.
     pub fn inputs(&self) -> DecisionInputs<'_> {
         self.inputs_at(self.now)
@@ -255,7 +254,7 @@ impl<P: Policy> Context<'_, P> {
     }
 
     /// See [`DirectoryLog::with_replica`].
-    pub fn with_replica<R>(&mut self, call: impl FnOnce(&mut Replica<P>, &mut Vec<ReplicaEffect>) -> R) -> R {
+    pub fn with_replica<R>(&mut self, call: impl FnOnce(&mut Replica, &mut Vec<ReplicaEffect>) -> R) -> R {
         self.state.log.with_replica(call)
     }
 

@@ -12,7 +12,7 @@ use super::key_window::{SpilledKeys, WindowKey};
 use super::outcome::{duplicate_receipt, push_outcome, refuse_batch, BatchResult, OutcomeRange, SuppressReason};
 use super::producers::SequenceCheck;
 use super::{Applied, ApplyError, BatchOutcome, Digest, Partition};
-use crate::policy::{Policy, Production, Rule};
+use crate::rule::Rule;
 
 impl Partition {
     /// Applies an empty entry or a Raft configuration entry. Only the applied position changes.
@@ -32,18 +32,18 @@ impl Partition {
     /// discard this state machine.
     ///
     /// # Panics
-    /// If some keys are only in the key index. Use [`Self::lookup_keys`] and [`Self::apply_as`] then.
+    /// If some keys are only in the key index. Use [`Self::lookup_keys`] and [`Self::apply_with_keys`] then.
     pub fn apply(&mut self, index: LogIndex, term: Term, entry: &EntryView) -> Result<Applied, ApplyError> {
         assert!(!self.keys.has_blocks(), "keys in the key index must be looked up before an entry is applied");
-        self.apply_as::<Production>(index, term, entry, &SpilledKeys::default())
+        self.apply_with_keys(index, term, entry, &SpilledKeys::default())
     }
 
-    /// Like [`Self::apply`], under a policy. `old` must come from [`Self::lookup_keys`] for this entry, called after
+    /// Like [`Self::apply`], with keys from the key index. `old` must come from [`Self::lookup_keys`] for this entry, called after
     /// the previous entry was applied.
     ///
     /// # Errors
     /// As [`Self::apply`].
-    pub fn apply_as<P: Policy>(
+    pub fn apply_with_keys(
         &mut self,
         index: LogIndex,
         term: Term,
@@ -55,7 +55,7 @@ impl Partition {
         let tiering = entry.tiering().map_err(|error| ApplyError::Malformed { index, error })?;
         self.applied = (index, term);
         self.feature_level = self.feature_level.max(entry.level());
-        self.advance_time::<P>(entry);
+        self.advance_time(entry);
         self.producers.expire(&self.expiry);
         if let Some(low) = entry.low_watermark() {
             self.low_watermark = self.low_watermark.max(low.min(self.next_offset));
@@ -64,14 +64,10 @@ impl Partition {
         if let Some(keys_min) = entry.keys_min() {
             self.resize_key_window(keys_min);
         }
-        let recovered_to = tiering.and_then(|change| self.apply_tiering::<P>(change));
+        let recovered_to = tiering.and_then(|change| self.apply_tiering(change));
         let log = self.bounds();
         let mut applied = Applied {
-            offsets_outcomes: offsets
-                .operations
-                .iter()
-                .map(|operation| self.offsets.apply::<P>(operation, log))
-                .collect(),
+            offsets_outcomes: offsets.operations.iter().map(|operation| self.offsets.apply(operation, log)).collect(),
             outcomes: Vec::with_capacity(entry.batches().len()),
             key_outcomes: Vec::new(),
             recovered_to,
@@ -92,10 +88,10 @@ impl Partition {
                 return Err(ApplyError::OffsetsExhausted { index, next: self.next_offset });
             }
             let origin = part.meta.origin();
-            let outcome = self.apply_batch::<P>(term, &batch, &origin, old, &mut new_keys, &mut applied.entry.batches);
+            let outcome = self.apply_batch(term, &batch, &origin, old, &mut new_keys, &mut applied.entry.batches);
             applied.outcomes.push(outcome);
         }
-        applied.key_outcomes.extend(entry.resolves().map(|(_, query)| self.resolve::<P>(&query, old, &mut new_keys)));
+        applied.key_outcomes.extend(entry.resolves().map(|(_, query)| self.resolve(&query, old, &mut new_keys)));
         applied.entry.digest = self.digest;
         applied.entry.keys = key_run::encode(index, self.log_time, &new_keys);
         self.keys.push_run(index, self.log_time, new_keys.len());
@@ -108,7 +104,7 @@ impl Partition {
     }
 
     /// Returns the new high watermark if the change is a recovery, which only an unused partition accepts (T5).
-    fn apply_tiering<P: Policy>(&mut self, change: Change) -> Option<Offset> {
+    fn apply_tiering(&mut self, change: Change) -> Option<Offset> {
         let mut recovered_to = None;
         if let Change::Recover(manifest) = &change {
             if self.remote.version() > 0 || self.next_offset > Offset::ZERO || !manifest.is_complete() {
@@ -127,7 +123,7 @@ impl Partition {
             }
             recovered_to = Some(self.next_offset);
         }
-        self.remote.apply::<P>(change, self.bounds());
+        self.remote.apply(change, self.bounds());
         recovered_to
     }
 
@@ -141,13 +137,13 @@ impl Partition {
     }
 
     /// Log time never decreases. After a clock jump, expiry pauses until the jump is accepted, and then restarts (W5).
-    fn advance_time<P: Policy>(&mut self, entry: &EntryView) {
+    fn advance_time(&mut self, entry: &EntryView) {
         let time = entry.time();
         self.log_time = self.log_time.max(time.log_time);
         if time.clock_jumped {
             self.expiry_paused = true;
         }
-        if time.jump_accepted && std::mem::replace(&mut self.expiry_paused, false) && P::enforces(Rule::ExpiryRestarts)
+        if time.jump_accepted && std::mem::replace(&mut self.expiry_paused, false) && Rule::ExpiryRestarts.is_enforced()
         {
             self.expiry.accept_jump(self.log_time);
             self.keys.on_jump_accepted(&self.expiry);
@@ -157,7 +153,7 @@ impl Partition {
         }
     }
 
-    fn apply_batch<P: Policy>(
+    fn apply_batch(
         &mut self,
         term: Term,
         batch: &BatchView,
@@ -170,7 +166,7 @@ impl Partition {
         let id = &header.identity;
         if id.producer != ProducerId::NONE {
             self.check_owner(id.producer, origin.principal)?;
-            match self.producers.check_sequence::<P>(id, header.count) {
+            match self.producers.check_sequence(id, header.count) {
                 SequenceCheck::Accept => {}
                 SequenceCheck::Duplicate(result) => return Ok(duplicate_receipt(header, result)),
                 SequenceCheck::Refuse(reason) => return Err(refuse_batch(&self.label, header, reason)),

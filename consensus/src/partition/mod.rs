@@ -51,7 +51,7 @@ pub use producers::ProducerInfo;
 pub use remote_log::RemoteLog;
 pub use resolve::KeyStatus;
 
-use crate::policy::{Policy, Production, Rule};
+use crate::rule::Rule;
 use expiry::ExpiryClock;
 use key_window::KeyWindow;
 use outcome::{refuse_batch, BatchRefusal};
@@ -163,12 +163,12 @@ impl Partition {
     /// Only the serving leader may send an [`Admission::Duplicate`] (W3).
     #[must_use]
     pub fn admit(&self, header: &BatchHeader, in_flight: &InFlight) -> Admission {
-        self.admit_as::<Production>(header, b"", in_flight)
+        self.admit_as(header, b"", in_flight)
     }
 
-    /// Like [`Self::admit`], under a policy and for a batch that `principal` sent (A3).
+    /// Like [`Self::admit`], for a batch that `principal` sent (A3).
     #[must_use]
-    pub fn admit_as<P: Policy>(&self, header: &BatchHeader, principal: &[u8], in_flight: &InFlight) -> Admission {
+    pub fn admit_as(&self, header: &BatchHeader, principal: &[u8], in_flight: &InFlight) -> Admission {
         let id = &header.identity;
         if id.producer == ProducerId::NONE {
             return Admission::Append;
@@ -185,7 +185,7 @@ impl Partition {
                 return Admission::Refuse(refuse_batch(&self.label, header, BatchRefusal::Fenced { newest: epoch }));
             }
             let expected = if id.epoch == epoch { next } else { quorate_proto::ids::Sequence::ZERO };
-            if id.base_sequence > expected && P::enforces(Rule::NoSequenceGap) {
+            if id.base_sequence > expected && Rule::NoSequenceGap.is_enforced() {
                 let reason = BatchRefusal::OutOfSequence { expected };
                 return Admission::Refuse(refuse_batch(&self.label, header, reason));
             }
@@ -194,7 +194,7 @@ impl Partition {
                 return Admission::Append;
             }
         }
-        match self.producers.check_sequence::<P>(id, header.count) {
+        match self.producers.check_sequence(id, header.count) {
             SequenceCheck::Accept => Admission::Append,
             SequenceCheck::Duplicate(result) => Admission::Duplicate(outcome::duplicate_receipt(header, result)),
             SequenceCheck::Refuse(reason) => Admission::Refuse(refuse_batch(&self.label, header, reason)),

@@ -15,7 +15,7 @@ use quorate_proto::internal::tiering_entry::Change;
 use quorate_proto::internal::{Extent, RemoteLogState};
 
 use super::LogBounds;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// The uploaded objects of one partition. Only log entries change it. It is cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -53,7 +53,7 @@ impl RemoteLog {
     }
 
     /// Applies a committed change. One that no longer fits, because a trim came first, is ignored.
-    pub(super) fn apply<P: Policy>(&mut self, change: Change, log: LogBounds) {
+    pub(super) fn apply(&mut self, change: Change, log: LogBounds) {
         match change {
             Change::Append(segment) => {
                 let follows = self.end().map_or(segment.base <= log.low.get(), |end| segment.base == end.get());
@@ -62,7 +62,7 @@ impl RemoteLog {
                 }
             }
             Change::LocalStart(offset) => {
-                let is_uploaded = Some(Offset(offset)) <= self.end() || !P::enforces(Rule::UploadBeforeLocalTrim);
+                let is_uploaded = Some(Offset(offset)) <= self.end() || !Rule::UploadBeforeLocalTrim.is_enforced();
                 if is_uploaded && offset > self.0.local_start {
                     self.edit().local_start = offset;
                 }

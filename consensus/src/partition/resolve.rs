@@ -8,7 +8,7 @@ use quorate_proto::time::LogTime;
 
 use super::key_window::{KeyIndexResults, KeyLocation, SpilledKeys, WindowKey};
 use super::Partition;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// The outcome of a key, as of the last applied entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl Partition {
     }
 
     /// Returns the outcome of a key, and voids it if it was never applied.
-    pub(super) fn resolve<P: Policy>(
+    pub(super) fn resolve(
         &mut self,
         query: &KeyToResolve,
         old: &SpilledKeys,
@@ -70,7 +70,7 @@ impl Partition {
         if outcome != KeyStatus::Unseen {
             return outcome;
         }
-        if P::enforces(Rule::VoidsRemembered) {
+        if Rule::VoidsRemembered.is_enforced() {
             let item = KeyItem { key: query.key, payload: PayloadHash(0), offset: VOID };
             self.keys.insert(&item);
             new_keys.push(item);

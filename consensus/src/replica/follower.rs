@@ -21,7 +21,6 @@ use super::raft_node::{note, Effects, RaftNode};
 use super::recovery::Recovery;
 use crate::effect::Note;
 use crate::envelope::{Envelope, PeerStamp};
-use crate::policy::Policy;
 
 #[derive(Default)]
 pub struct Follower {
@@ -79,11 +78,11 @@ impl Follower {
 }
 
 /// Handles one message from a leader.
-pub struct FollowerHandler<'a, P> {
+pub struct FollowerHandler<'a> {
     pub follower: &'a mut Follower,
     pub raft: &'a mut RaftNode,
-    pub gate: &'a mut VoteGate<P>,
-    pub recovery: &'a mut Recovery<P>,
+    pub gate: &'a mut VoteGate,
+    pub recovery: &'a mut Recovery,
     pub timer: &'a mut ElectionTimer,
     pub ended: &'a EndedLeaderships,
     /// The term that this replica leads, if any.
@@ -91,7 +90,7 @@ pub struct FollowerHandler<'a, P> {
     pub is_installing: bool,
 }
 
-impl<P: Policy> FollowerHandler<'_, P> {
+impl FollowerHandler<'_> {
     /// Fails if the leader has repeatedly contradicted the local log.
     pub fn on_leader_message(self, now: BootTime, envelope: Envelope, out: &mut Effects) -> Result<(), Quarantine> {
         let Envelope { from, from_incarnation: incarnation, stamp, won_epoch, message, .. } = envelope;

@@ -12,19 +12,18 @@ use super::leadership::ended::EndedLeaderships;
 use super::leadership::fence::Leadership;
 use super::raft_node::RaftNode;
 use crate::envelope::{Envelope, PeerStamp, TrafficClass};
-use crate::policy::Policy;
 
-pub struct Outbound<'a, P> {
+pub struct Outbound<'a> {
     pub raft: &'a RaftNode,
-    pub leadership: &'a Leadership<P>,
+    pub leadership: &'a Leadership,
     pub ended: &'a EndedLeaderships,
     pub campaign: &'a mut Campaign,
-    pub gate: &'a VoteGate<P>,
+    pub gate: &'a VoteGate,
     pub follower: &'a Follower,
     pub disk_space: &'a PeerDiskSpace,
 }
 
-impl<P: Policy> Outbound<'_, P> {
+impl Outbound<'_> {
     /// Wraps a message from a `Ready` that was taken at `ready_at`. Returns `None` if it must not be sent.
     pub fn wrap(
         self,

@@ -26,7 +26,7 @@ use super::follower::Follower;
 use super::leadership::fence::Leadership;
 use super::raft_node::RaftNode;
 use crate::envelope::Envelope;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// What the owner must do after a message or tick took the fast path.
 #[derive(Debug)]
@@ -96,10 +96,10 @@ impl Quiescence {
     }
 
     /// Returns the response to a repetition of the remembered heartbeat, or `None` if it must take the full path.
-    pub fn on_heartbeat<P: Policy>(
+    pub fn on_heartbeat(
         &self,
         raft: &RaftNode,
-        gate: &mut VoteGate<P>,
+        gate: &mut VoteGate,
         follower: &mut Follower,
         now: BootTime,
         envelope: &Envelope,
@@ -117,7 +117,7 @@ impl Quiescence {
 }
 
 /// True if a tick of this leader can do nothing but send heartbeats.
-pub fn is_idle_tick<P: Policy>(raft: &RaftNode, leadership: &Leadership<P>, now: BootTime) -> bool {
+pub fn is_idle_tick(raft: &RaftNode, leadership: &Leadership, now: BootTime) -> bool {
     let timing = &raft.cfg.timing;
     let is_leased =
         leadership.current().is_some_and(|leader| now < leader.lease_request_at(timing).min(leader.lease_end(timing)));
@@ -128,13 +128,13 @@ pub fn is_idle_tick<P: Policy>(raft: &RaftNode, leadership: &Leadership<P>, now:
 
 /// Handles the heartbeat response of a follower that has the whole log. Returns false, having changed nothing, if it
 /// must take the full path.
-pub fn on_heartbeat_response<P: Policy>(
+pub fn on_heartbeat_response(
     raft: &mut RaftNode,
-    leadership: &mut Leadership<P>,
+    leadership: &mut Leadership,
     now: BootTime,
     envelope: &Envelope,
 ) -> bool {
-    if !P::enforces(Rule::ContactStamp) || !is_plain(envelope) || !raft.is_governed() {
+    if !Rule::ContactStamp.is_enforced() || !is_plain(envelope) || !raft.is_governed() {
         return false;
     }
     let message = &envelope.message;

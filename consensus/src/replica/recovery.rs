@@ -22,8 +22,6 @@
 //! lost nothing. Every leader that is elected without the suspect member therefore has it. A message that a leader sent
 //! before the loss can arrive afterwards with an older commit index, which is why the other logs are compared too.
 
-use std::marker::PhantomData;
-
 use quorate_proto::control::{Permit, PermitKind};
 use quorate_proto::ids::{LogIndex, PermitEpoch, PersistId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
@@ -33,7 +31,7 @@ use raft::StateRole;
 use super::log::pipeline::LogPipeline;
 use super::raft_node::{note, Effects, RaftNode};
 use crate::effect::{Note, PersistWrite, ReplicaEffect};
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// What the other observers answered at the rejoin barrier.
 #[derive(Debug, Default)]
@@ -57,7 +55,7 @@ pub struct RecoveryAppend {
     commit: u64,
 }
 
-pub struct Recovery<P> {
+pub struct Recovery {
     suspect: bool,
     /// The furthest position that was ever flushed in this process, including the log at its start.
     max_flushed: (Term, LogIndex),
@@ -70,10 +68,9 @@ pub struct Recovery<P> {
     /// The replica has caught up once this index is flushed, if the term has not changed.
     catch_up_target: Option<(Term, u64)>,
     barrier: RejoinBarrier,
-    policy: PhantomData<P>,
 }
 
-impl<P: Policy> Recovery<P> {
+impl Recovery {
     pub fn new(raft: &RaftNode) -> Self {
         Self {
             suspect: raft.cfg.suspect_log,
@@ -83,7 +80,6 @@ impl<P: Policy> Recovery<P> {
             first_pushed_epoch: None,
             catch_up_target: None,
             barrier: RejoinBarrier::default(),
-            policy: PhantomData,
         }
     }
 
@@ -96,7 +92,7 @@ impl<P: Policy> Recovery<P> {
     }
 
     fn is_barred(&self) -> bool {
-        self.suspect && P::enforces(Rule::RejoinBarrier)
+        self.suspect && Rule::RejoinBarrier.is_enforced()
     }
 
     pub fn may_follow(&self, raft: &RaftNode, message: &Message) -> bool {
@@ -134,7 +130,7 @@ impl<P: Policy> Recovery<P> {
         let reported = permit.flushed.iter().find(|flushed| flushed.replica == raft.me());
         let lost = reported.filter(|flushed| (flushed.term, flushed.index) > self.max_flushed.max(raft.last_flushed()));
         // This check would also catch a wiped disk under its old ID (M1), and so hide the mutant that allows it.
-        let is_enabled = P::enforces(Rule::RollbackDetection) && P::enforces(Rule::NewIdAfterLoss);
+        let is_enabled = Rule::RollbackDetection.is_enforced() && Rule::NewIdAfterLoss.is_enforced();
         let Some(lost) = lost.filter(|_| is_enabled && !self.suspect && !is_leader) else { return };
         self.suspect = true;
         note(out, Note::RolledBack(lost.index));

@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorate_proto::control::{ChangePhase, DiskSpace, LogIntegrity, OverloadLevel, StallCause};
 use quorate_proto::ids::{TaskId, Term};
 
-use super::state::Runbook;
 use crate::arbiter::Cause;
+use crate::runbook::Runbook;
 
 /// All inputs of an explanation.
 #[derive(Clone, Debug, PartialEq, Eq)]

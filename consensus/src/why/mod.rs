@@ -22,7 +22,7 @@ pub use facts::{
     ProcessState, ReplicaFacts, ReplicaProblem, ReportFacts, StallFacts, Timeouts, MAX_HEALTHY_LAG,
 };
 pub use remarks::{observer_remarks, Remark};
-pub use state::{Diagnosis, Runbook};
+pub use state::Diagnosis;
 
 /// The answer of `quorate why` for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]

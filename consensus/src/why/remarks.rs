@@ -4,7 +4,7 @@ use quorate_proto::control::{ChangePhase, LogIntegrity, OverloadLevel};
 use quorate_proto::time::human_duration;
 
 use super::facts::{ChangeFacts, Facts, ObserverFacts, ProcessState, ReplicaProblem};
-use super::state::Runbook;
+use crate::runbook::Runbook;
 
 /// An additional finding, with its runbook.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate_consensus::why::Runbook;
+use quorate_consensus::runbook::Runbook;
 use quorate_tls::{format_time, CertificateInfo, NodeTls, TlsStatus};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -2,7 +2,8 @@
 
 use quorate_consensus::directory::{Partition, Topic};
 use quorate_consensus::observer::ObserverCore;
-use quorate_consensus::why::{observer_remarks, Diagnosis, Explanation, Remark, Runbook};
+use quorate_consensus::runbook::Runbook;
+use quorate_consensus::why::{observer_remarks, Diagnosis, Explanation, Remark};
 use quorate_host::security::Access;
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::ids::PartitionNo;

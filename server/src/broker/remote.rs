@@ -2,7 +2,7 @@
 
 use quorate_bucket::BucketError;
 use quorate_consensus::partition::RemoteLog;
-use quorate_consensus::why::Runbook;
+use quorate_consensus::runbook::Runbook;
 use quorate_proto::ids::Offset;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;

@@ -1,7 +1,7 @@
 //! The node's connection to the object store, and its alarms.
 
 use quorate_bucket::{Bucket, BucketError, PartitionFolder};
-use quorate_consensus::why::Runbook;
+use quorate_consensus::runbook::Runbook;
 use quorate_proto::control::Assignment;
 use tokio::runtime::Handle;
 

@@ -4,7 +4,6 @@
 //! in for the checksum mismatch. It follows the bytes: into a snapshot, into a retired replica, or to deletion.
 
 use bytes::Bytes;
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{LogIndex, RaftGroupId};
 
 use crate::model::data_node::DataNode;
@@ -69,7 +68,7 @@ impl GroupLog {
     }
 }
 
-impl<P: Policy> DataNode<P> {
+impl DataNode {
     /// Corrupts one partition that has data of that kind. Returns `None` if none has.
     pub fn corrupt(&mut self, site: CorruptionSite, pick: u64) -> Option<RaftGroupId> {
         let mut groups: Vec<RaftGroupId> = self.disk.groups().map(|(group, _)| *group).collect();

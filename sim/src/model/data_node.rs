@@ -7,7 +7,6 @@ use bytes::Bytes;
 use quorate_consensus::node::tiering::TieringLimits;
 use quorate_consensus::node::{stored, NodeConfig, NodeCore, NodeEffect, NodeLimits};
 use quorate_consensus::partition::RemoteLog;
-use quorate_consensus::policy::Policy;
 use quorate_consensus::replica::ObserverLoss;
 use quorate_consensus::timing::Timing;
 use quorate_proto::control::{Hello, LockProof};
@@ -34,9 +33,9 @@ pub fn secret(node: NodeId) -> String {
 
 /// A running data node process.
 #[derive(Debug)]
-pub struct Process<P: Policy> {
+pub struct Process {
     /// The production core.
-    pub core: Cores<P>,
+    pub core: Cores,
     /// Events received but not yet handled.
     pub mailbox: Mailboxes,
     /// An event-loop iteration is scheduled.
@@ -93,7 +92,7 @@ pub struct DiskSnapshot {
 
 /// One data node's host.
 #[derive(Debug)]
-pub struct DataNode<P: Policy> {
+pub struct DataNode {
     /// Node ID.
     pub id: NodeId,
     /// Its clock.
@@ -109,7 +108,7 @@ pub struct DataNode<P: Policy> {
     /// Number of process starts.
     pub incarnation: Incarnation,
     /// The process, unless it is down.
-    pub process: Option<Process<P>>,
+    pub process: Option<Process>,
     /// Paused (SIGSTOP) until this time.
     pub paused_until: Option<Instant>,
     /// When it was last paused or went down.
@@ -148,7 +147,7 @@ pub struct DataNode<P: Policy> {
     pub disk_snapshot: Option<DiskSnapshot>,
 }
 
-impl<P: Policy> DataNode<P> {
+impl DataNode {
     /// Creates a host with an empty disk.
     #[must_use]
     pub fn new(id: NodeId, clock: HostClock) -> Self {
@@ -262,7 +261,7 @@ impl<P: Policy> DataNode<P> {
         out
     }
 
-    fn open(&mut self, core: &mut NodeCore<P>, group: RaftGroupId, clock: BootTime, out: &mut Vec<NodeEffect>) {
+    fn open(&mut self, core: &mut NodeCore, group: RaftGroupId, clock: BootTime, out: &mut Vec<NodeEffect>) {
         let log = self.disk.group(group).expect("listed");
         let Some(restored) = log.restored() else { return };
         let restored = restored.expect("a simulated disk keeps what it acknowledged");

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_consensus::observer::{ObserverConfig, ObserverCore, ObserverEvent};
-use quorate_consensus::policy::Policy;
 use quorate_consensus::timing::Timing;
 use quorate_proto::access::Principal;
 use quorate_proto::control::{LogIntegrity, ObserverInfo};
@@ -16,9 +15,9 @@ use crate::time::{HostClock, Instant};
 
 /// A running observer process.
 #[derive(Debug)]
-pub struct Process<P: Policy> {
+pub struct Process {
     /// The production core.
-    pub core: ObserverCore<P>,
+    pub core: ObserverCore,
     /// Events received but not yet handled.
     pub mailbox: VecDeque<ObserverEvent>,
     /// An event-loop iteration is scheduled.
@@ -29,7 +28,7 @@ pub struct Process<P: Policy> {
 
 /// One observer's host.
 #[derive(Debug)]
-pub struct ObserverNode<P: Policy> {
+pub struct ObserverNode {
     /// Node ID.
     pub id: NodeId,
     /// Its clock.
@@ -41,7 +40,7 @@ pub struct ObserverNode<P: Policy> {
     /// Number of process starts.
     pub incarnation: Incarnation,
     /// The process, unless it is down.
-    pub process: Option<Process<P>>,
+    pub process: Option<Process>,
     /// Paused (SIGSTOP) until this time.
     pub paused_until: Option<Instant>,
     /// Error of its wall clock, in microseconds.
@@ -58,7 +57,7 @@ pub struct ObserverNode<P: Policy> {
     pub checked_index: LogIndex,
 }
 
-impl<P: Policy> ObserverNode<P> {
+impl ObserverNode {
     /// Creates a host with an empty disk.
     #[must_use]
     pub fn new(id: NodeId, clock: HostClock) -> Self {

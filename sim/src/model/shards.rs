@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use quorate_consensus::node::{shards, NodeConfig, NodeCore, NodeEffect, NodeEvent, NodeStatus, PartitionStatus};
 use quorate_consensus::partition::{Digest, Partition};
-use quorate_consensus::policy::Policy;
 use quorate_proto::control::Shard;
 use quorate_proto::ids::{LogIndex, Offset, PermitEpoch, RaftGroupId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
@@ -71,10 +70,10 @@ impl Mailboxes {
 
 /// The cores of all shards. The queries are those of [`NodeCore`], which documents them.
 #[derive(Debug)]
-pub struct Cores<P: Policy>(Vec<NodeCore<P>>);
+pub struct Cores(Vec<NodeCore>);
 
 #[allow(missing_docs)]
-impl<P: Policy> Cores<P> {
+impl Cores {
     /// Creates `count` cores without replicas.
     #[must_use]
     pub fn new(config: &NodeConfig, count: u32, now: BootTime) -> Self {
@@ -85,12 +84,12 @@ impl<P: Policy> Cores<P> {
         Shard::of(group, self.0.len() as u32).index()
     }
 
-    fn of(&self, group: RaftGroupId) -> &NodeCore<P> {
+    fn of(&self, group: RaftGroupId) -> &NodeCore {
         &self.0[self.index_of(group)]
     }
 
     /// The core that owns a group.
-    pub fn of_mut(&mut self, group: RaftGroupId) -> &mut NodeCore<P> {
+    pub fn of_mut(&mut self, group: RaftGroupId) -> &mut NodeCore {
         let index = self.index_of(group);
         &mut self.0[index]
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use quorate_client::core::effect::RequestTag;
 use quorate_consensus::node::NodeEvent;
 use quorate_consensus::observer::ObserverEvent;
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{NodeId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 
@@ -17,7 +16,7 @@ use crate::model::stream::{Stream, StreamState};
 /// Share of publishes that a shell refuses in an overloaded run, per mille.
 const SHELL_REFUSAL_PER_MILLE: u64 = 80;
 
-impl<P: Policy> World<P> {
+impl World {
     /// Writes a message to a stream. It is sent, buffered until a cut heals, or lost with the stream.
     pub(crate) fn write(&mut self, stream: u64, forward: bool, message: Message) {
         let Some(entry) = self.streams.get_mut(&stream) else { return };

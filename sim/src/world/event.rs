@@ -9,7 +9,6 @@ use quorate_consensus::node::effect::KeyReport;
 use quorate_consensus::node::event::Publish;
 use quorate_consensus::node::NodeEvent;
 use quorate_consensus::observer::ObserverEvent;
-use quorate_consensus::policy::Policy;
 use quorate_proto::control::{ExitNotice, LastHeard, SessionDown, SessionUp};
 use quorate_proto::ids::{Incarnation, NodeId, Offset, PartitionNo, RaftGroupId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
@@ -138,7 +137,7 @@ pub(crate) enum Event {
     Consumer(ConsumerEvent),
 }
 
-impl<P: Policy> World<P> {
+impl World {
     pub(crate) fn dispatch(&mut self, scheduled: Event) {
         match scheduled {
             Event::Iteration(Host::Node(id), incarnation) => self.node_iteration(NodeId(id), incarnation),

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_consensus::policy::Policy;
 use quorate_proto::control::Role;
 use quorate_proto::ids::{NodeId, PartitionNo, RaftGroupId};
 
@@ -29,7 +28,7 @@ const OVERLOADED_SLACK: Duration = Duration::from_millis(4_000);
 /// Time after the last outcome for the followers to apply all entries before the final checks.
 const SETTLE_TIME: Duration = Duration::from_millis(1_000);
 
-impl<P: Policy> World<P> {
+impl World {
     /// Returns true once every record has an outcome and the cluster has had time to settle.
     pub(crate) fn is_over(&mut self) -> bool {
         if self.now < self.plan.stop || self.checks_membership() || self.plan.tiering.is_some() {

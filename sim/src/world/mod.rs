@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::core::routes::TopicRoutes;
-use quorate_consensus::policy::Policy;
 use quorate_consensus::timing::Timing;
 use quorate_proto::ids::{Incarnation, NodeId, RaftGroupId, ReplicaId, Term, Ticket};
 
@@ -69,7 +68,7 @@ pub struct RunResult {
 
 /// The state of one run.
 #[derive(Debug)]
-pub struct World<P: Policy> {
+pub struct World {
     /// The mode whose settings and checks apply. It differs from `requested` if the plan has another scenario.
     pub(crate) mode: Mode,
     requested: Mode,
@@ -80,8 +79,8 @@ pub struct World<P: Policy> {
     pub(crate) store: ObjectStore,
     pub(crate) timing: Timing,
     queue: EventQueue,
-    pub(crate) nodes: BTreeMap<NodeId, DataNode<P>>,
-    pub(crate) observers: BTreeMap<NodeId, ObserverNode<P>>,
+    pub(crate) nodes: BTreeMap<NodeId, DataNode>,
+    pub(crate) observers: BTreeMap<NodeId, ObserverNode>,
     pub(crate) client: Client,
     pub(crate) streams: BTreeMap<u64, Stream<Message>>,
     pub(crate) next_id: u64,
@@ -154,7 +153,7 @@ fn timing_of(mode: Mode) -> Timing {
     }
 }
 
-impl<P: Policy> World<P> {
+impl World {
     /// Creates a run, fully determined by the seed and the mode.
     #[must_use]
     pub fn new(seed: u64, mode: Mode, lines: TraceMode) -> Self {
@@ -329,11 +328,11 @@ impl<P: Policy> World<P> {
         &WITH_SPARE[..self.nodes.len()]
     }
 
-    pub(crate) fn node_mut(&mut self, id: NodeId) -> &mut DataNode<P> {
+    pub(crate) fn node_mut(&mut self, id: NodeId) -> &mut DataNode {
         self.nodes.get_mut(&id).expect("data nodes are fixed")
     }
 
-    pub(crate) fn observer_mut(&mut self, id: NodeId) -> &mut ObserverNode<P> {
+    pub(crate) fn observer_mut(&mut self, id: NodeId) -> &mut ObserverNode {
         self.observers.get_mut(&id).expect("observers are fixed")
     }
 

@@ -9,7 +9,6 @@ use quorate_consensus::directory::Route;
 use quorate_consensus::effect::PersistWrite;
 use quorate_consensus::observer::event::{AdminRequest, Caller};
 use quorate_consensus::observer::{ObserverCore, ObserverEffect, ObserverEvent};
-use quorate_consensus::policy::Policy;
 use quorate_proto::control::{DiskSpace, LeaseVerdict, LogIntegrity, PermitKind, SessionDown};
 use quorate_proto::ids::{Incarnation, NodeId, OperationId, PartitionNo, RaftGroupId, Ticket, TopicId};
 use quorate_proto::time::BootTime;
@@ -42,7 +41,7 @@ pub(crate) fn id_of(host: Host) -> NodeId {
 }
 
 /// Returns the directory version and the topic's routes, as this observer has applied them.
-pub(crate) fn routes<P: Policy>(core: &ObserverCore<P>) -> Option<(u64, Arc<TopicRoutes>)> {
+pub(crate) fn routes(core: &ObserverCore) -> Option<(u64, Arc<TopicRoutes>)> {
     let directory = core.directory();
     let topic = directory.topic_by_name(TOPIC)?;
     let mut partitions = BTreeMap::new();
@@ -60,7 +59,7 @@ fn operator() -> Caller {
     Caller { principal: "operator@sim".to_owned(), address: "client".to_owned() }
 }
 
-impl<P: Policy> World<P> {
+impl World {
     pub(crate) fn group_of(&self, partition: PartitionNo) -> Option<RaftGroupId> {
         self.groups.get(partition.0 as usize).copied()
     }

@@ -9,7 +9,7 @@ use quorate_proto::refusal::{Reason, Refusal};
 use super::assignor::assign;
 use super::{live_topic, refusal, ConsumerGroup, ConsumerGroups, Member, MemberUpdate, Ownership, Subscription};
 use crate::directory::Topic;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 impl ConsumerGroups {
     pub(super) fn check_join(&self, name: &GroupName, topic: &Topic, member: &Member) -> Result<(), Refusal> {
@@ -24,7 +24,7 @@ impl ConsumerGroups {
         Err(refusal(Reason::LimitExceeded, what, name, "stop other members; those beyond the partition count are idle"))
     }
 
-    pub(super) fn update_members<P: Policy>(
+    pub(super) fn update_members(
         &mut self,
         name: &GroupName,
         MemberUpdate { join, remove, end }: MemberUpdate,
@@ -61,7 +61,7 @@ impl ConsumerGroups {
         for (topic, ended) in changed {
             let members = group.members.iter().filter(|(_, member)| member.topic == topic).map(|(id, _)| *id).collect();
             let subscription = group.topics.get_mut(&topic).expect("the topic of a member is subscribed");
-            rebalance::<P>(subscription, &members, &ended, epoch);
+            rebalance(subscription, &members, &ended, epoch);
         }
     }
 }
@@ -80,7 +80,7 @@ fn check_coordinator(name: &GroupName, group: &ConsumerGroup, new: &Member) -> R
 
 /// Grants the partitions that have no valid owner, and revokes those that must move. The successor of a revoked
 /// partition is chosen only when its grant ends.
-fn rebalance<P: Policy>(
+fn rebalance(
     subscription: &mut Subscription,
     members: &BTreeSet<MemberId>,
     ended: &BTreeSet<PartitionNo>,
@@ -92,7 +92,7 @@ fn rebalance<P: Policy>(
     for ((partition, slot), target) in (0..).map(PartitionNo).zip(&mut subscription.owners).zip(targets) {
         *slot = match slot.filter(|owner| members.contains(&owner.member) && !ended.contains(&partition)) {
             Some(owner) if owner.revoked.is_some() || target == Some(owner.member) => Some(owner),
-            Some(owner) if P::enforces(Rule::ReleaseBeforeGrant) => Some(Ownership { revoked: Some(epoch), ..owner }),
+            Some(owner) if Rule::ReleaseBeforeGrant.is_enforced() => Some(Ownership { revoked: Some(epoch), ..owner }),
             _ => target.map(|member| Ownership { member, epoch, revoked: None }),
         };
     }

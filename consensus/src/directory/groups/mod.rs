@@ -30,7 +30,6 @@ use tombstones::Tombstones;
 
 use super::apply::ApplyResult;
 use super::{Applied, Directory, Topic};
-use crate::policy::Policy;
 
 /// A rebuild adds this to the epoch counter. It exceeds the number of commands that can have followed a node's copy.
 const EPOCH_JUMP: u64 = 1 << 40;
@@ -164,7 +163,7 @@ impl Directory {
 
     /// Applies a command. Only a change of the directives changes the directory's version, so joins and leaves cause
     /// no new assignments or routes.
-    pub(super) fn group_command<P: Policy>(
+    pub(super) fn group_command(
         &mut self,
         operation: OperationId,
         GroupCommand { group: name, change }: GroupCommand,
@@ -178,7 +177,7 @@ impl Directory {
             GroupChange::Members(update) => {
                 let subscriptions = |groups: &ConsumerGroups| groups.get(&name).map_or(0, |group| group.topics.len());
                 let before = subscriptions(groups);
-                groups.update_members::<P>(&name, update, &self.topics);
+                groups.update_members(&name, update, &self.topics);
                 if subscriptions(groups) != before {
                     self.bump_topology();
                 }

@@ -18,7 +18,7 @@ use quorate_proto::time::LogTime;
 
 use super::apply::{Applied, ApplyResult};
 use super::{Directory, Task, REPLICATION_FACTOR};
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// The number of tasks retained for display.
 const MAX_SCALING_TASKS: usize = 100;
@@ -201,7 +201,7 @@ impl Directory {
         leaving.iter().map(|node| self.node_name(*node)).collect::<Vec<_>>().join(", ")
     }
 
-    pub(super) fn scaling_command<P: Policy>(
+    pub(super) fn scaling_command(
         &mut self,
         at: LogTime,
         operation: OperationId,
@@ -216,7 +216,7 @@ impl Directory {
                 self.begin_change(at, group, (remove, node), format!("it is part of task {}", task.get()), Some(task))
             }
             ScalingCommand::Cancel(task) if running == Some(task) => Ok(self.cancel_scaling(at)),
-            ScalingCommand::Finish(task) if running == Some(task) => Ok(self.finish_scaling::<P>(at)),
+            ScalingCommand::Finish(task) if running == Some(task) => Ok(self.finish_scaling(at)),
             _ => Ok(Applied::Unchanged),
         }
     }
@@ -251,10 +251,10 @@ impl Directory {
         Applied::ScalingChanged
     }
 
-    fn finish_scaling<P: Policy>(&mut self, at: LogTime) -> Applied {
+    fn finish_scaling(&mut self, at: LogTime) -> Applied {
         let leaving = self.scaling.running().map(|task| task.leaving.clone()).unwrap_or_default();
         // A topic or a repair may have been placed there after the observer leader found the node empty.
-        if P::enforces(Rule::ForgetOnlyEmpty) && leaving.iter().any(|node| !self.groups_on(*node).is_empty()) {
+        if Rule::ForgetOnlyEmpty.is_enforced() && leaving.iter().any(|node| !self.groups_on(*node).is_empty()) {
             return Applied::Unchanged;
         }
         leaving.into_iter().for_each(|node| self.forget_node(node));

@@ -11,7 +11,6 @@ use quorate_proto::time::BootTime;
 use crate::node::context::Context;
 use crate::node::effect::NodeEffect;
 use crate::node::local::LocalReplica;
-use crate::policy::Policy;
 
 /// Bytes charged per applied entry on top of its payload, so that no-ops count too.
 const ENTRY_OVERHEAD: u64 = 64;
@@ -88,7 +87,7 @@ impl Checkpoints {
 
     /// Starts a checkpoint if one is due and all applied entries are flushed locally. A state machine that is ahead of
     /// its own log could not be restored.
-    pub(crate) fn start_if_due<P: Policy>(&mut self, threshold: u64, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn start_if_due(&mut self, threshold: u64, local: &LocalReplica, ctx: &mut Context<'_>) {
         let (index, term) = local.state_machine().applied();
         let is_due = self.is_due(ctx.now, threshold, ctx.config.limits.checkpoint_interval);
         if !is_due || local.failure().is_some() || local.raft().persisted_index() < index {
@@ -100,11 +99,11 @@ impl Checkpoints {
     }
 
     /// Storage has made the checkpoint at `index` durable: compacts the log, and writes `puts` with that.
-    pub(crate) fn on_checkpointed<P: Policy>(
+    pub(crate) fn on_checkpointed(
         &mut self,
         index: LogIndex,
         puts: Vec<(&'static str, Bytes)>,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &Context<'_>,
     ) {
         let limits = &ctx.config.limits;
@@ -116,7 +115,7 @@ impl Checkpoints {
 
     /// The WAL needs space: drops the entries retained for followers, which then need a snapshot. Entries that must
     /// stay for a snapshot in flight are dropped when the WAL asks again.
-    pub(crate) fn compact_fully<P: Policy>(&mut self, local: &mut LocalReplica<P>, ctx: &Context<'_>) {
+    pub(crate) fn compact_fully(&mut self, local: &mut LocalReplica, ctx: &Context<'_>) {
         let through = self.drop_retained(self.catch_up(local, ctx));
         if local.raft().log_start() < through {
             local.step(|raft, out| raft.compact_through(ctx.now, self.durable, through, Vec::new(), out));
@@ -124,7 +123,7 @@ impl Checkpoints {
     }
 
     /// A follower that is catching up may use the budget that the node's other partitions leave.
-    fn catch_up<P: Policy>(&self, local: &LocalReplica<P>, ctx: &Context<'_>) -> Option<CatchUp> {
+    fn catch_up(&self, local: &LocalReplica, ctx: &Context<'_>) -> Option<CatchUp> {
         let others = ctx.node_usage.retained_log_bytes.saturating_sub(self.retained_bytes());
         let max_bytes = ctx.config.limits.node_catch_up_log_bytes.saturating_sub(others);
         local.raft().oldest_follower_position(ctx.now).map(|from| CatchUp { from, max_bytes })

@@ -8,7 +8,6 @@ use crate::node::context::Context;
 use crate::node::effect::{KeyLookupId, NodeEffect};
 use crate::node::local::LocalReplica;
 use crate::partition::{KeyBlock, KeyLocation};
-use crate::policy::Policy;
 
 /// Numbers the lookups, and keeps at most one spill in flight.
 #[derive(Debug)]
@@ -40,7 +39,7 @@ impl KeyIndexClient {
     }
 
     /// Hands the oldest keys to the index if more than `max` are in memory.
-    pub(crate) fn spill<P: Policy>(&mut self, max: usize, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn spill(&mut self, max: usize, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         if self.spilling || local.failure().is_some() {
             return;
         }
@@ -50,7 +49,7 @@ impl KeyIndexClient {
         }
     }
 
-    pub(crate) fn on_spilled<P: Policy>(&mut self, block: Arc<KeyBlock>, local: &mut LocalReplica<P>) {
+    pub(crate) fn on_spilled(&mut self, block: Arc<KeyBlock>, local: &mut LocalReplica) {
         self.spilling = false;
         // The block is ignored if its keys have left the window, or if a snapshot has replaced the state machine.
         local.state_machine_mut().on_keys_indexed(block);

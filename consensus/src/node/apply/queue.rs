@@ -24,7 +24,7 @@ use crate::node::local::LocalReplica;
 use crate::partition::{
     Applied, BatchOutcome, KeyIndexResults, KeyLocation, KeyStatus, OffsetsError, OffsetsOutcome, SpilledKeys,
 };
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// The outcomes of the requests in one applied entry.
 #[derive(Debug, Default)]
@@ -87,11 +87,11 @@ impl ApplyQueue {
 
     /// Applies entries until the queue is empty or blocked, and hands their records to storage. Returns one result per
     /// applied entry, or `None` if the queue was already blocked or the replica had failed.
-    pub(crate) fn apply<P: Policy>(
+    pub(crate) fn apply(
         &mut self,
         checkpoints: &mut Checkpoints,
         key_index: &mut KeyIndexClient,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &mut Context<'_>,
     ) -> Option<Vec<EntryResult>> {
         if local.failure().is_some() || self.lookup.is_some() {
@@ -143,10 +143,10 @@ impl ApplyQueue {
     }
 
     /// Returns `None` for a no-op or a membership change.
-    fn apply_entry<P: Policy>(
+    fn apply_entry(
         &mut self,
         entry: &Entry,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         now: BootTime,
     ) -> Result<Option<Applied>, ApplyHalt> {
         let (index, term) = (LogIndex(entry.index), Term(entry.term));
@@ -160,12 +160,12 @@ impl ApplyQueue {
         }
         let view =
             EntryView::parse(entry.data.clone()).map_err(|error| ApplyHalt::Failed(format!("{index}: {error}")))?;
-        let old_keys = if P::enforces(Rule::KeyIndexLookup) {
+        let old_keys = if Rule::KeyIndexLookup.is_enforced() {
             state.lookup_keys(&view, &self.found).map_err(ApplyHalt::NeedsKeys)?
         } else {
             SpilledKeys::default()
         };
-        let applied = state.apply_as::<P>(index, term, &view, &old_keys);
+        let applied = state.apply_with_keys(index, term, &view, &old_keys);
         let applied = applied.map_err(|error| ApplyHalt::Failed(error.to_string()))?;
         self.found.clear();
         self.requested.clear();

@@ -12,7 +12,6 @@ use crate::node::context::Context;
 use crate::node::effect::NodeEffect;
 use crate::node::local::LocalReplica;
 use crate::node::stored::restore_state_machine;
-use crate::policy::Policy;
 use crate::replica::SnapshotImage;
 
 /// The snapshots that storage is working on.
@@ -26,11 +25,11 @@ pub(crate) struct Snapshots {
 impl Snapshots {
     /// A follower needs a snapshot. raft-rs ignores one whose membership lacks the receiver. So for a follower that
     /// joined after the last checkpoint, a new checkpoint is taken first, and Raft asks again.
-    pub(crate) fn build<P: Policy>(
+    pub(crate) fn build(
         &mut self,
         to: ReplicaId,
         checkpoints: &mut Checkpoints,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         let durable = checkpoints.durable();
@@ -47,11 +46,11 @@ impl Snapshots {
         }
     }
 
-    pub(crate) fn on_built<P: Policy>(
+    pub(crate) fn on_built(
         &mut self,
         to: ReplicaId,
         mut image: SnapshotImage,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         now: BootTime,
     ) {
         if self.building.remove(&to) {
@@ -61,7 +60,7 @@ impl Snapshots {
     }
 
     /// Sending a snapshot has ended, or building it has failed.
-    pub(crate) fn on_sent<P: Policy>(&mut self, to: ReplicaId, ok: bool, local: &mut LocalReplica<P>, now: BootTime) {
+    pub(crate) fn on_sent(&mut self, to: ReplicaId, ok: bool, local: &mut LocalReplica, now: BootTime) {
         if self.building.remove(&to) {
             local.step(|raft, out| raft.on_snapshot_built(now, to, None, out));
         } else {
@@ -87,13 +86,13 @@ impl Snapshots {
     }
 
     /// Storage has replaced the files: replaces the state machine, and restarts the log at `index`.
-    pub(crate) fn on_installed<P: Policy>(
+    pub(crate) fn on_installed(
         &mut self,
         index: LogIndex,
         image: StateMachineImage,
         puts: Vec<(&'static str, Bytes)>,
         checkpoints: &mut Checkpoints,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         if !std::mem::take(&mut self.installing) {

@@ -11,9 +11,8 @@ use crate::node::effect::NodeEffect;
 use crate::node::hosting::{AssignmentAction, Hosted, StartPlan};
 use crate::node::limits::load::Usage;
 use crate::node::local::InitialState;
-use crate::policy::Policy;
 
-impl<P: Policy> NodeCore<P> {
+impl NodeCore {
     /// Hosts a replica that was found on disk at start. Call it before the first event.
     ///
     /// `assignment` is the one stored under [`ASSIGNMENT`](crate::node::stored::ASSIGNMENT). `image` is the newest

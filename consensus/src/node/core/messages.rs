@@ -11,9 +11,8 @@ use crate::envelope::{Envelope, TrafficClass};
 use crate::node::effect::NodeEffect;
 use crate::node::hosting::Hosted;
 use crate::node::partition_replica::quiescence::receive_quiescent;
-use crate::policy::Policy;
 
-impl<P: Policy> NodeCore<P> {
+impl NodeCore {
     /// Routes a peer's message. If it carries a snapshot that will not be installed, its files are discarded.
     pub(super) fn on_peer_message(
         &mut self,

@@ -33,8 +33,8 @@ use crate::node::shards::ShardExchange;
 use crate::node::status::NodeCounters;
 use crate::node::time::cluster_time::ClusterTime;
 use crate::node::wal_health::{WalChange, WalHealth};
-use crate::policy::{Policy, Production, Rule};
 use crate::replica::SnapshotImage;
+use crate::rule::Rule;
 use crate::space::{DiskSample, DiskSpaceMonitor};
 
 /// During a shutdown, leaders wait this long for their pending publishes before they release their terms.
@@ -46,9 +46,9 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 /// In each event-loop iteration the shell calls [`Self::handle`] for every event in its mailbox, then [`Self::flush`]
 /// once, and then executes the effects in order.
 #[derive(Debug)]
-pub struct NodeCore<P: Policy = Production> {
+pub struct NodeCore {
     config: NodeConfig,
-    replicas: HostedReplicas<P>,
+    replicas: HostedReplicas,
     scheduler: Scheduler,
     sessions: ObserverSessions,
     leases: LeaseRequester,
@@ -64,7 +64,7 @@ pub struct NodeCore<P: Policy = Production> {
     counters: NodeCounters,
 }
 
-impl<P: Policy> NodeCore<P> {
+impl NodeCore {
     /// Creates a node without replicas. `now` is the start of the process (protocol V1c).
     #[must_use]
     pub fn new(config: NodeConfig, now: BootTime) -> Self {
@@ -73,7 +73,7 @@ impl<P: Policy> NodeCore<P> {
             scheduler: Scheduler::new(now),
             sessions: ObserverSessions::new(config.cached_directory.clone()),
             leases: LeaseRequester::default(),
-            peers: Peers::new::<P>(&config, now),
+            peers: Peers::new(&config, now),
             cluster_time: ClusterTime::default(),
             shards: ShardExchange::new(config.shard, now),
             wal: WalHealth::new(config.shard),
@@ -202,7 +202,7 @@ impl<P: Policy> NodeCore<P> {
                 self.dispatch(group, now, out, |p, ctx| p.on_tiering_job_finished(id, *result, ctx));
             }
             NodeEvent::StorageDamaged { group, reason } => {
-                if P::enforces(Rule::QuarantineDamaged) {
+                if Rule::QuarantineDamaged.is_enforced() {
                     self.dispatch(group, now, out, |p, _| p.local_mut().fail(reason));
                 }
             }
@@ -271,7 +271,7 @@ impl<P: Policy> NodeCore<P> {
         group: RaftGroupId,
         now: BootTime,
         out: &mut Vec<NodeEffect>,
-        handle: impl FnOnce(&mut PartitionReplica<P>, &mut Context<'_>) -> T,
+        handle: impl FnOnce(&mut PartitionReplica, &mut Context<'_>) -> T,
     ) -> Option<T> {
         let (limits, partitions) = (&self.config.limits, self.replicas.share_count());
         let checkpoint_threshold = self.load.checkpoint_threshold(limits, partitions);
@@ -325,7 +325,7 @@ impl<P: Policy> NodeCore<P> {
         group: RaftGroupId,
         now: BootTime,
         out: &mut Vec<NodeEffect>,
-        handle: impl FnOnce(&mut PartitionReplica<P>, &mut Context<'_>),
+        handle: impl FnOnce(&mut PartitionReplica, &mut Context<'_>),
     ) {
         self.try_dispatch(group, now, out, handle);
     }
@@ -334,7 +334,7 @@ impl<P: Policy> NodeCore<P> {
         &mut self,
         now: BootTime,
         out: &mut Vec<NodeEffect>,
-        mut handle: impl FnMut(&mut PartitionReplica<P>, &mut Context<'_>),
+        mut handle: impl FnMut(&mut PartitionReplica, &mut Context<'_>),
     ) {
         for group in self.replicas.groups().collect::<Vec<_>>() {
             self.dispatch(group, now, out, &mut handle);
@@ -347,7 +347,7 @@ impl<P: Policy> NodeCore<P> {
         group: RaftGroupId,
         now: BootTime,
         out: &mut Vec<NodeEffect>,
-        handle: impl FnOnce(&mut PartitionReplica<P>, &mut Context<'_>),
+        handle: impl FnOnce(&mut PartitionReplica, &mut Context<'_>),
     ) -> Result<(), Refusal> {
         self.try_dispatch(group, now, out, handle)
             .ok_or_else(|| self.replicas.unavailable(group, self.config.hello.node))

@@ -12,11 +12,10 @@ use crate::node::offsets::query::GroupLags;
 use crate::node::shards::LogTrust;
 use crate::node::status::{NodeStatus, PartitionStatus};
 use crate::partition::{Digest, Partition};
-use crate::policy::Policy;
 use crate::replica::Replica;
 
 /// For the shell and its metrics.
-impl<P: Policy> NodeCore<P> {
+impl NodeCore {
     /// The configuration given at the start.
     #[must_use]
     pub fn config(&self) -> &NodeConfig {
@@ -70,8 +69,8 @@ impl<P: Policy> NodeCore<P> {
 }
 
 /// For the simulator's checkers, which call these after every event.
-impl<P: Policy> NodeCore<P> {
-    fn raft(&self, group: RaftGroupId) -> Option<&Replica<P>> {
+impl NodeCore {
+    fn raft(&self, group: RaftGroupId) -> Option<&Replica> {
         self.replicas.live(group).map(|partition| partition.local().raft())
     }
 
@@ -131,15 +130,12 @@ impl<P: Policy> NodeCore<P> {
 }
 
 #[cfg(test)]
-impl<P: Policy> NodeCore<P> {
+impl NodeCore {
     pub(crate) fn config_mut(&mut self) -> &mut NodeConfig {
         &mut self.config
     }
 
-    pub(crate) fn replica_mut(
-        &mut self,
-        group: RaftGroupId,
-    ) -> &mut crate::node::partition_replica::PartitionReplica<P> {
+    pub(crate) fn replica_mut(&mut self, group: RaftGroupId) -> &mut crate::node::partition_replica::PartitionReplica {
         self.replicas.live_mut(group).expect("the replica is live")
     }
 

@@ -13,7 +13,6 @@ use crate::node::handoff::DEADLINE;
 use crate::node::local::LocalReplica;
 use crate::node::publish::forwarded::ForwardedAnswers;
 use crate::node::refuse;
-use crate::policy::Policy;
 
 /// The publishes that were forwarded to this replica and are not admitted yet.
 #[derive(Debug, Default)]
@@ -29,12 +28,12 @@ impl IncomingHandoff {
     }
 
     /// Queues the publishes that `from` forwarded, or refuses them through `answers`.
-    pub(crate) fn receive<P: Policy>(
+    pub(crate) fn receive(
         &mut self,
         from: ReplicaId,
         publishes: Vec<ForwardedPublish>,
         answers: &mut ForwardedAnswers,
-        local: &LocalReplica<P>,
+        local: &LocalReplica,
         ctx: &Context<'_>,
     ) {
         let limit = ctx.config.limits.partition_pending_bytes;
@@ -56,10 +55,10 @@ impl IncomingHandoff {
 
     /// Takes the next publish if the replica serves. Otherwise refuses those that have waited too long, or all of them
     /// if another replica leads.
-    pub(crate) fn next_publish<P: Policy>(
+    pub(crate) fn next_publish(
         &mut self,
         answers: &mut ForwardedAnswers,
-        local: &LocalReplica<P>,
+        local: &LocalReplica,
         now: BootTime,
     ) -> Option<Publish> {
         loop {
@@ -83,7 +82,7 @@ impl IncomingHandoff {
 }
 
 /// Sends the answers to forwarded publishes back to the replicas that forwarded them.
-pub(crate) fn send_answers<P: Policy>(answers: &mut ForwardedAnswers, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+pub(crate) fn send_answers(answers: &mut ForwardedAnswers, local: &LocalReplica, ctx: &mut Context<'_>) {
     for (to, answers) in answers.take_unsent() {
         let forwarded = Box::new(Forwarded { publishes: Vec::new(), responses: answers });
         local.send_payload(to, TrafficClass::Bulk, ctx, |envelope| envelope.forwarded = Some(forwarded));

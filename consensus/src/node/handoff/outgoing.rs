@@ -16,7 +16,7 @@ use crate::node::limits::fair_share::partition_limit;
 use crate::node::local::LocalReplica;
 use crate::node::publish::publisher::Publisher;
 use crate::node::refuse;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// A publish that was sent before the release can arrive after the winner is known. It is still forwarded for this long
 /// after the start of the handoff, which leaves half of the deadline for its answer.
@@ -69,7 +69,7 @@ impl Transfer {
         }
     }
 
-    fn send_held<P: Policy>(&mut self, winner: ReplicaId, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+    fn send_held(&mut self, winner: ReplicaId, local: &LocalReplica, ctx: &mut Context<'_>) {
         self.held_bytes = 0;
         while !self.held.is_empty() {
             let (mut publishes, mut bytes) = (Vec::new(), 0);
@@ -105,7 +105,7 @@ impl OutgoingHandoff {
     }
 
     /// Starts a handoff if `permit` plans one from this replica's current term.
-    pub(crate) fn on_permit<P: Policy>(&mut self, permit: &Permit, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn on_permit(&mut self, permit: &Permit, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         let Some(planned) = permit.handoff else { return };
         let is_source = planned.from == local.id() && local.serving_term(ctx.now) == Some(planned.term);
         if !is_source || self.is_active() || local.node_of(permit.candidate).is_none() {
@@ -128,11 +128,11 @@ impl OutgoingHandoff {
     }
 
     /// Holds a publish for the next leader, or refuses it if too much is held. Returns it if it is for this replica.
-    pub(crate) fn intercept<P: Policy>(
+    pub(crate) fn intercept(
         &mut self,
         publish: Publish,
         publisher: &mut Publisher,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &mut Context<'_>,
     ) -> Option<Publish> {
         let Some(transfer) = self.0.as_mut().filter(|transfer| transfer.holds_new_publishes(ctx.now)) else {
@@ -156,11 +156,11 @@ impl OutgoingHandoff {
     }
 
     /// Releases the term once the target has flushed the whole log and no request is `in_flight`. True if it did.
-    pub(crate) fn release_if_ready<P: Policy>(
+    pub(crate) fn release_if_ready(
         &mut self,
         in_flight: bool,
         publisher: &mut Publisher,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         now: BootTime,
     ) -> bool {
         let Some(transfer) = self.0.as_mut().filter(|t| t.stage == Stage::Committing) else { return false };
@@ -181,12 +181,7 @@ impl OutgoingHandoff {
     }
 
     /// After the release: passes the held publishes to the current leader, if one is known.
-    pub(crate) fn forward<P: Policy>(
-        &mut self,
-        publisher: &mut Publisher,
-        local: &mut LocalReplica<P>,
-        ctx: &mut Context<'_>,
-    ) {
+    pub(crate) fn forward(&mut self, publisher: &mut Publisher, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         let Some(transfer) = self.0.as_mut().filter(|t| t.stage != Stage::Committing) else { return };
         if local.is_leader() {
             // The target did not take over and this replica was elected again. It admits the publishes once it serves.
@@ -216,11 +211,11 @@ impl OutgoingHandoff {
     }
 
     /// Relays the new leader's answers to the clients.
-    pub(crate) fn on_answers<P: Policy>(
+    pub(crate) fn on_answers(
         &mut self,
         answers: Vec<ForwardedResponse>,
         publisher: &mut Publisher,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         let Some(transfer) = &mut self.0 else { return };
@@ -233,15 +228,10 @@ impl OutgoingHandoff {
 
     /// Enforces the deadline (H2). Before the release the leader resumes. After it the clients are refused, and the
     /// observers choose another leader.
-    pub(crate) fn on_tick<P: Policy>(
-        &mut self,
-        publisher: &mut Publisher,
-        local: &mut LocalReplica<P>,
-        ctx: &mut Context<'_>,
-    ) {
+    pub(crate) fn on_tick(&mut self, publisher: &mut Publisher, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         let Some(transfer) = &self.0 else { return };
         let deadline = if transfer.is_forced() { FORCED_DEADLINE } else { DEADLINE };
-        if ctx.now.since(transfer.started) < deadline || !P::enforces(Rule::HandoffDeadline) {
+        if ctx.now.since(transfer.started) < deadline || !Rule::HandoffDeadline.is_enforced() {
             return;
         }
         let why = match transfer.stage {
@@ -259,11 +249,11 @@ impl OutgoingHandoff {
 
     /// The connection to `node` broke. Publishes forwarded there have an unknown outcome. If the target is there and
     /// the term is not released yet, the leader resumes.
-    pub(crate) fn on_peer_lost<P: Policy>(
+    pub(crate) fn on_peer_lost(
         &mut self,
         node: NodeId,
         publisher: &mut Publisher,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         let Some(transfer) = &self.0 else { return };
@@ -279,12 +269,7 @@ impl OutgoingHandoff {
 
     /// Ends the handoff and refuses its publishes: the forwarded ones with an unknown outcome, the held ones as not
     /// applied.
-    pub(crate) fn end<P: Policy>(
-        &mut self,
-        publisher: &mut Publisher,
-        local: &mut LocalReplica<P>,
-        ctx: &mut Context<'_>,
-    ) {
+    pub(crate) fn end(&mut self, publisher: &mut Publisher, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         let Some(transfer) = self.0.take() else { return };
         refuse_lost(transfer.in_flight, publisher, local, ctx);
         for publish in transfer.held {
@@ -295,7 +280,7 @@ impl OutgoingHandoff {
 }
 
 /// Reports a failed handoff. If it was `forced`, the leader steps down anyway (S4).
-fn report_failure<P: Policy>(why: &'static str, forced: bool, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+fn report_failure(why: &'static str, forced: bool, local: &mut LocalReplica, ctx: &mut Context<'_>) {
     if forced {
         local.release_leadership("slow links", ctx.now);
     } else {
@@ -305,12 +290,7 @@ fn report_failure<P: Policy>(why: &'static str, forced: bool, local: &mut LocalR
 }
 
 /// Refuses forwarded publishes whose answers will not arrive.
-fn refuse_lost<P: Policy>(
-    tickets: BTreeSet<Ticket>,
-    publisher: &mut Publisher,
-    local: &mut LocalReplica<P>,
-    ctx: &mut Context<'_>,
-) {
+fn refuse_lost(tickets: BTreeSet<Ticket>, publisher: &mut Publisher, local: &mut LocalReplica, ctx: &mut Context<'_>) {
     for ticket in tickets {
         let refusal = refuse::handoff_failed(local.assignment(), local.leader_node()).with_unknown_outcome();
         publisher.answer(ticket, Err(refusal), local, ctx);

@@ -20,7 +20,6 @@ use crate::node::partition_replica::PartitionReplica;
 use crate::node::refuse;
 use crate::node::shards::LogTrust;
 use crate::node::status::PartitionStatus;
-use crate::policy::Policy;
 use crate::replica::{bootstrap, empty_learner, Quarantine};
 use crate::timing::Timing;
 use rng::SplitMix;
@@ -42,8 +41,8 @@ fn quarantined_view(assignment: &Assignment) -> NodeEffect {
 
 /// A replica on this node.
 #[derive(Debug)]
-pub(crate) enum Hosted<P: Policy> {
-    Live(Box<PartitionReplica<P>>),
+pub(crate) enum Hosted {
+    Live(Box<PartitionReplica>),
     /// Its data cannot be trusted (M3). It keeps its files and is reported, but does not serve.
     Quarantined {
         assignment: Box<Assignment>,
@@ -51,15 +50,15 @@ pub(crate) enum Hosted<P: Policy> {
     },
 }
 
-impl<P: Policy> Hosted<P> {
-    pub(crate) fn live(&self) -> Option<&PartitionReplica<P>> {
+impl Hosted {
+    pub(crate) fn live(&self) -> Option<&PartitionReplica> {
         match self {
             Self::Live(partition) => Some(partition),
             Self::Quarantined { .. } => None,
         }
     }
 
-    pub(crate) fn live_mut(&mut self) -> Option<&mut PartitionReplica<P>> {
+    pub(crate) fn live_mut(&mut self) -> Option<&mut PartitionReplica> {
         match self {
             Self::Live(partition) => Some(partition),
             Self::Quarantined { .. } => None,
@@ -116,8 +115,8 @@ pub(crate) enum StartPlan {
 
 /// All replicas of the node, by group.
 #[derive(Debug)]
-pub(crate) struct HostedReplicas<P: Policy> {
-    replicas: BTreeMap<RaftGroupId, Hosted<P>>,
+pub(crate) struct HostedReplicas {
+    replicas: BTreeMap<RaftGroupId, Hosted>,
     /// Replicas whose data stays on disk until their successor on this node is promoted (M1).
     retained: BTreeSet<(RaftGroupId, ReplicaId)>,
     /// The number of replicas opened since the process started.
@@ -127,7 +126,7 @@ pub(crate) struct HostedReplicas<P: Policy> {
     rng: SplitMix,
 }
 
-impl<P: Policy> HostedReplicas<P> {
+impl HostedReplicas {
     pub(crate) fn new(seed: u64, started: BootTime) -> Self {
         let rng = SplitMix::new(seed);
         Self { replicas: BTreeMap::new(), retained: BTreeSet::new(), opened: 0, assignments_seen: 0, started, rng }
@@ -138,19 +137,19 @@ impl<P: Policy> HostedReplicas<P> {
         self.replicas.len().max(1)
     }
 
-    pub(crate) fn get(&self, group: RaftGroupId) -> Option<&Hosted<P>> {
+    pub(crate) fn get(&self, group: RaftGroupId) -> Option<&Hosted> {
         self.replicas.get(&group)
     }
 
-    pub(crate) fn get_mut(&mut self, group: RaftGroupId) -> Option<&mut Hosted<P>> {
+    pub(crate) fn get_mut(&mut self, group: RaftGroupId) -> Option<&mut Hosted> {
         self.replicas.get_mut(&group)
     }
 
-    pub(crate) fn live(&self, group: RaftGroupId) -> Option<&PartitionReplica<P>> {
+    pub(crate) fn live(&self, group: RaftGroupId) -> Option<&PartitionReplica> {
         self.get(group)?.live()
     }
 
-    pub(crate) fn live_mut(&mut self, group: RaftGroupId) -> Option<&mut PartitionReplica<P>> {
+    pub(crate) fn live_mut(&mut self, group: RaftGroupId) -> Option<&mut PartitionReplica> {
         self.get_mut(group)?.live_mut()
     }
 
@@ -159,11 +158,11 @@ impl<P: Policy> HostedReplicas<P> {
         self.replicas.keys().copied()
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Hosted<P>> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Hosted> {
         self.replicas.values_mut()
     }
 
-    pub(crate) fn iter_live(&self) -> impl Iterator<Item = &PartitionReplica<P>> {
+    pub(crate) fn iter_live(&self) -> impl Iterator<Item = &PartitionReplica> {
         self.replicas.values().filter_map(Hosted::live)
     }
 
@@ -178,7 +177,7 @@ impl<P: Policy> HostedReplicas<P> {
     /// Whether every replica is live and has caught up (B2). A quarantined or retained replica may be the one that lost
     /// its tail, and it would vote if a later start trusted its log.
     pub(crate) fn log_trust(&self, now: BootTime) -> LogTrust {
-        let caught_up = |hosted: &Hosted<P>| hosted.live().is_some_and(|p| !p.local().raft().report(now).suspect_log);
+        let caught_up = |hosted: &Hosted| hosted.live().is_some_and(|p| !p.local().raft().report(now).suspect_log);
         LogTrust {
             assignments_seen: self.assignments_seen,
             has_replicas: !self.replicas.is_empty(),
@@ -270,7 +269,7 @@ impl<P: Policy> HostedReplicas<P> {
         self.replicas.insert(group, Hosted::Quarantined { assignment: Box::new(assignment), reason });
     }
 
-    pub(crate) fn remove(&mut self, group: RaftGroupId) -> Option<Hosted<P>> {
+    pub(crate) fn remove(&mut self, group: RaftGroupId) -> Option<Hosted> {
         self.replicas.remove(&group)
     }
 

@@ -24,7 +24,6 @@ use crate::node::refuse;
 use crate::node::stored::{encode_assignment, restore_state_machine, ASSIGNMENT};
 use crate::node::time::log_clock::{self, LogClock};
 use crate::partition::Partition;
-use crate::policy::Policy;
 use crate::replica::{truncate_at_records, Mode, Quarantine, Replica, ReplicaConfig, CACHE_BYTES};
 use crate::small_map::SmallMap;
 use election_timings::ElectionTimings;
@@ -60,11 +59,11 @@ struct Release {
 
 /// This node's replica of one partition.
 #[derive(Debug)]
-pub(crate) struct LocalReplica<P: Policy> {
+pub(crate) struct LocalReplica {
     assignment: Assignment,
     /// The node of each member, including members that are newer than the assignment.
     nodes: SmallMap<ReplicaId, NodeId>,
-    raft: Replica<P>,
+    raft: Replica,
     /// Effects of `raft` that are not executed yet.
     effects: Vec<ReplicaEffect>,
     state_machine: Partition,
@@ -87,7 +86,7 @@ pub(crate) struct LocalReplica<P: Policy> {
 }
 
 /// Construction and access.
-impl<P: Policy> LocalReplica<P> {
+impl LocalReplica {
     /// Opens a replica at the position of its log and its checkpoint.
     pub(crate) fn open(
         assignment: Assignment,
@@ -148,17 +147,17 @@ impl<P: Policy> LocalReplica<P> {
         self.assignment.replica
     }
 
-    pub(crate) fn raft(&self) -> &Replica<P> {
+    pub(crate) fn raft(&self) -> &Replica {
         &self.raft
     }
 
     /// For calls that produce no effects; see [`Self::step`].
-    pub(crate) fn raft_mut(&mut self) -> &mut Replica<P> {
+    pub(crate) fn raft_mut(&mut self) -> &mut Replica {
         &mut self.raft
     }
 
     /// Calls the Raft replica and queues its effects. The router executes them before the event ends.
-    pub(crate) fn step<T>(&mut self, call: impl FnOnce(&mut Replica<P>, &mut Vec<ReplicaEffect>) -> T) -> T {
+    pub(crate) fn step<T>(&mut self, call: impl FnOnce(&mut Replica, &mut Vec<ReplicaEffect>) -> T) -> T {
         call(&mut self.raft, &mut self.effects)
     }
 
@@ -239,7 +238,7 @@ impl<P: Policy> LocalReplica<P> {
 }
 
 /// Leadership and the right to serve.
-impl<P: Policy> LocalReplica<P> {
+impl LocalReplica {
     pub(crate) fn leader_term(&self) -> Option<Term> {
         self.leader_term
     }
@@ -387,7 +386,7 @@ impl<P: Policy> LocalReplica<P> {
 }
 
 /// The WAL and the storage thread.
-impl<P: Policy> LocalReplica<P> {
+impl LocalReplica {
     pub(crate) fn persist(&mut self, write: PersistWrite, ctx: &mut Context<'_>) {
         self.writes.push_back((write.id, ctx.now));
         ctx.out.push(NodeEffect::Persist(write));
@@ -449,7 +448,7 @@ impl<P: Policy> LocalReplica<P> {
 }
 
 /// The other members.
-impl<P: Policy> LocalReplica<P> {
+impl LocalReplica {
     pub(crate) fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
         self.nodes.get(replica)
     }
@@ -479,7 +478,7 @@ impl<P: Policy> LocalReplica<P> {
     }
 
     /// Splits the borrow for the quiescent path, which sends directly instead of queuing effects.
-    pub(crate) fn raft_and_nodes(&mut self) -> (&mut Replica<P>, &SmallMap<ReplicaId, NodeId>) {
+    pub(crate) fn raft_and_nodes(&mut self) -> (&mut Replica, &SmallMap<ReplicaId, NodeId>) {
         (&mut self.raft, &self.nodes)
     }
 
@@ -543,15 +542,15 @@ impl<P: Policy> LocalReplica<P> {
 }
 
 /// Log time (W5).
-impl<P: Policy> LocalReplica<P> {
+impl LocalReplica {
     /// Cluster time, flagged if the node or this log shows a clock jump.
     pub(crate) fn cluster_time(&self, ctx: &Context<'_>) -> EntryTime {
-        log_clock::cluster_time_for::<P>(&self.state_machine, ctx.cluster_time, ctx.now)
+        log_clock::cluster_time_for(&self.state_machine, ctx.cluster_time, ctx.now)
     }
 
     /// The timestamp for the next entry.
     pub(crate) fn next_entry_time(&self, ctx: &Context<'_>) -> EntryTime {
-        self.clock.next_entry_time::<P>(&self.state_machine, ctx.cluster_time, ctx.now)
+        self.clock.next_entry_time(&self.state_machine, ctx.cluster_time, ctx.now)
     }
 
     pub(crate) fn log_time(&self, now: BootTime) -> LogTime {
@@ -559,7 +558,7 @@ impl<P: Policy> LocalReplica<P> {
     }
 
     pub(crate) fn sync_clock(&mut self, ctx: &Context<'_>) {
-        self.clock.sync::<P>(&self.state_machine, ctx.cluster_time, ctx.now);
+        self.clock.sync(&self.state_machine, ctx.cluster_time, ctx.now);
     }
 
     /// The state machine has applied an entry with a timestamp, or was replaced by a snapshot.
@@ -569,7 +568,7 @@ impl<P: Policy> LocalReplica<P> {
 }
 
 #[cfg(test)]
-impl<P: Policy> LocalReplica<P> {
+impl LocalReplica {
     pub(crate) fn assignment_mut(&mut self) -> &mut Assignment {
         &mut self.assignment
     }

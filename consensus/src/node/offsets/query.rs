@@ -9,7 +9,6 @@ use super::{refusal, OffsetsResponse};
 use crate::node::local::LocalReplica;
 use crate::node::refuse;
 use crate::partition::{Lag, LogBounds, OffsetsError};
-use crate::policy::Policy;
 
 /// The lag of every consumer group of a partition's topic, for metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +21,7 @@ pub struct GroupLags {
 
 impl GroupLags {
     /// `None` unless the replica leads a topic that has groups and is not deleted.
-    pub(crate) fn of<P: Policy>(local: &LocalReplica<P>, now: BootTime) -> Option<Self> {
+    pub(crate) fn of(local: &LocalReplica, now: BootTime) -> Option<Self> {
         let (state, assignment) = (local.state_machine(), local.assignment());
         if !local.is_leader() || assignment.deleted || assignment.consumer_groups.is_empty() {
             return None;
@@ -45,11 +44,7 @@ pub(crate) enum OffsetsQuery {
 
 impl OffsetsQuery {
     /// `as_of` is the log time at which the read arrived.
-    pub(crate) fn answer<P: Policy>(
-        &self,
-        as_of: LogTime,
-        local: &LocalReplica<P>,
-    ) -> Result<OffsetsResponse, Refusal> {
+    pub(crate) fn answer(&self, as_of: LogTime, local: &LocalReplica) -> Result<OffsetsResponse, Refusal> {
         let (state, assignment) = (local.state_machine(), local.assignment());
         let (store, log) = (state.offsets(), LogBounds { time: as_of, ..state.bounds() });
         match self {

@@ -20,7 +20,7 @@ use crate::node::local::LocalReplica;
 use crate::node::publish::proposals::Proposals;
 use crate::node::refuse;
 use crate::partition::{OffsetsError, OffsetsOutcome};
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// The maximum number of queued requests. A member has one in flight per partition.
 const QUEUED_MAX: usize = 1_024;
@@ -61,10 +61,10 @@ impl OffsetsWriter {
     }
 
     /// Queues a request, or answers it now. Returns the query if it needs a linearizable read instead.
-    pub(crate) fn on_request<P: Policy>(
+    pub(crate) fn on_request(
         &mut self,
         request: OffsetsRequest,
-        local: &LocalReplica<P>,
+        local: &LocalReplica,
         ctx: &mut Context<'_>,
     ) -> Option<OffsetsQuery> {
         let ticket = request.ticket;
@@ -80,11 +80,11 @@ impl OffsetsWriter {
         })
     }
 
-    fn admit<P: Policy>(
+    fn admit(
         &mut self,
         OffsetsRequest { ticket, principal, call, .. }: OffsetsRequest,
         group: &str,
-        local: &LocalReplica<P>,
+        local: &LocalReplica,
         ctx: &mut Context<'_>,
     ) -> Result<Option<OffsetsQuery>, OffsetsError> {
         let (waiter, is_read) = (Waiter { ticket, group: group.to_owned() }, call.is_read());
@@ -96,8 +96,7 @@ impl OffsetsWriter {
             }
             OffsetsCall::Commit(poll) if is_read => {
                 let state = local.state_machine();
-                let response =
-                    state.offsets().poll::<P>(&poll.group.parse()?, GroupEpoch(poll.epoch), state.bounds())?;
+                let response = state.offsets().poll(&poll.group.parse()?, GroupEpoch(poll.epoch), state.bounds())?;
                 answer(&waiter, Ok(OffsetsOutcome::Committed(response)), local, ctx);
                 return Ok(None);
             }
@@ -118,7 +117,7 @@ impl OffsetsWriter {
     }
 
     /// Ends an event-loop iteration: proposes the queued requests.
-    pub(crate) fn flush<P: Policy>(&mut self, handing_off: bool, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn flush(&mut self, handing_off: bool, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         if !self.queued.is_empty() {
             self.propose(handing_off, local, ctx);
         }
@@ -126,7 +125,7 @@ impl OffsetsWriter {
 
     /// Proposes what the assignment asks for and the log lacks, followed by the queued requests. Does nothing while an
     /// entry is in flight, or the leader is fenced or handing off.
-    pub(crate) fn propose<P: Policy>(&mut self, handing_off: bool, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn propose(&mut self, handing_off: bool, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         if self.has_proposed() || handing_off || local.serving_term(ctx.now).is_none() {
             return;
         }
@@ -149,21 +148,16 @@ impl OffsetsWriter {
             kind => matches!(kind, Some(Kind::Requeue(_))),
         });
         let mut waiters: Vec<_> = self.queued.drain(..count).map(|(waiter, _)| waiter).collect();
-        if !P::enforces(Rule::OffsetsAfterCommit) {
+        if !Rule::OffsetsAfterCommit.is_enforced() {
             let (mut store, log) = (local.state_machine().offsets().clone(), local.state_machine().bounds());
-            let outcomes = entry.operations.iter().map(|operation| store.apply::<P>(operation, log)).collect();
+            let outcomes = entry.operations.iter().map(|operation| store.apply(operation, log)).collect();
             answer_all(&std::mem::take(&mut waiters), outcomes, local, ctx);
         }
         self.proposed.push(position, waiters);
     }
 
     /// Answers the requests of applied entries. A fenced leader may do this too (F2): the outcomes are committed.
-    pub(crate) fn on_applied<P: Policy>(
-        &mut self,
-        results: &mut [EntryResult],
-        local: &LocalReplica<P>,
-        ctx: &mut Context<'_>,
-    ) {
+    pub(crate) fn on_applied(&mut self, results: &mut [EntryResult], local: &LocalReplica, ctx: &mut Context<'_>) {
         for result in results {
             if let Some(waiters) = self.proposed.take_applied((result.term, result.index)) {
                 answer_all(&waiters, std::mem::take(&mut result.offsets_outcomes), local, ctx);
@@ -172,11 +166,11 @@ impl OffsetsWriter {
     }
 
     /// The leadership of `term` ended. Clients repeat their requests at the next leader, which detects duplicates.
-    pub(crate) fn on_step_down<P: Policy>(
+    pub(crate) fn on_step_down(
         &mut self,
         term: Term,
         leader: Option<NodeId>,
-        local: &LocalReplica<P>,
+        local: &LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         for waiters in self.proposed.abandon() {
@@ -187,7 +181,7 @@ impl OffsetsWriter {
         self.refuse_queued(&local.stepped_down_refusal(leader, ctx), ctx);
     }
 
-    pub(crate) fn on_shutdown<P: Policy>(&mut self, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn on_shutdown(&mut self, local: &LocalReplica, ctx: &mut Context<'_>) {
         self.refuse_queued(&refuse::shutting_down(local.assignment(), ctx.node()), ctx);
     }
 
@@ -199,7 +193,7 @@ impl OffsetsWriter {
 
 /// The operations that bring the store up to date with the assignment. The state machine must not read that itself,
 /// because it reaches the replicas at different times.
-fn pending_directives<P: Policy>(local: &LocalReplica<P>) -> Vec<OffsetsOperation> {
+fn pending_directives(local: &LocalReplica) -> Vec<OffsetsOperation> {
     let (store, assignment) = (local.state_machine().offsets(), local.assignment());
     let history_bytes =
         Some(assignment.retention.trace_history_bytes()).filter(|bytes| *bytes != store.history_limit());
@@ -210,22 +204,17 @@ fn pending_directives<P: Policy>(local: &LocalReplica<P>) -> Vec<OffsetsOperatio
 }
 
 /// Answers the requests of an entry. They are its last operations.
-fn answer_all<P: Policy>(
+fn answer_all(
     waiters: &[Waiter],
     mut outcomes: Vec<Result<OffsetsOutcome, OffsetsError>>,
-    local: &LocalReplica<P>,
+    local: &LocalReplica,
     ctx: &mut Context<'_>,
 ) {
     let first = outcomes.len() - waiters.len();
     waiters.iter().zip(outcomes.drain(first..)).for_each(|(waiter, outcome)| answer(waiter, outcome, local, ctx));
 }
 
-fn answer<P: Policy>(
-    waiter: &Waiter,
-    outcome: Result<OffsetsOutcome, OffsetsError>,
-    local: &LocalReplica<P>,
-    ctx: &mut Context<'_>,
-) {
+fn answer(waiter: &Waiter, outcome: Result<OffsetsOutcome, OffsetsError>, local: &LocalReplica, ctx: &mut Context<'_>) {
     let response = outcome.map(|outcome| match outcome {
         OffsetsOutcome::Claimed(response) => OffsetsResponse::Claim(response),
         OffsetsOutcome::Committed(response) => OffsetsResponse::Commit(response),

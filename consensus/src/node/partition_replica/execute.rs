@@ -8,9 +8,8 @@ use crate::effect::{Note, ReplicaEffect};
 use crate::node::context::Context;
 use crate::node::effect::NodeEffect;
 use crate::node::refuse;
-use crate::policy::Policy;
 
-impl<P: Policy> PartitionReplica<P> {
+impl PartitionReplica {
     /// Executes the queued effects in order, and then those that they cause.
     pub(super) fn execute_effects(&mut self, ctx: &mut Context<'_>) {
         while let Some(mut effects) = self.local.take_effects() {

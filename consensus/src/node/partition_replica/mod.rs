@@ -39,15 +39,14 @@ use crate::node::retention::key_window::KeyWindowResizer;
 use crate::node::retention::segments::{LogTrimmer, SegmentSurvey};
 use crate::node::tiering::{JobResult, Tiering};
 use crate::partition::{KeyBlock, KeyIndexResults};
-use crate::policy::Policy;
 use crate::replica::{Quarantine, SnapshotImage};
 use quiescence::WakeState;
 
 /// A replica that takes part in its partition. Every call that takes a [`Context`] must be followed by
 /// [`Self::finish_event`].
 #[derive(Debug)]
-pub(crate) struct PartitionReplica<P: Policy> {
-    local: LocalReplica<P>,
+pub(crate) struct PartitionReplica {
+    local: LocalReplica,
     publisher: Publisher,
     resolver: Resolver,
     offsets: OffsetsWriter,
@@ -66,7 +65,7 @@ pub(crate) struct PartitionReplica<P: Policy> {
     wake_state: WakeState,
 }
 
-impl<P: Policy> PartitionReplica<P> {
+impl PartitionReplica {
     pub(crate) fn open(
         assignment: Assignment,
         state: InitialState,
@@ -95,12 +94,12 @@ impl<P: Policy> PartitionReplica<P> {
         })
     }
 
-    pub(crate) fn local(&self) -> &LocalReplica<P> {
+    pub(crate) fn local(&self) -> &LocalReplica {
         &self.local
     }
 
     /// For events that concern no other part.
-    pub(crate) fn local_mut(&mut self) -> &mut LocalReplica<P> {
+    pub(crate) fn local_mut(&mut self) -> &mut LocalReplica {
         &mut self.local
     }
 
@@ -156,7 +155,7 @@ impl<P: Policy> PartitionReplica<P> {
 }
 
 /// Requests from clients.
-impl<P: Policy> PartitionReplica<P> {
+impl PartitionReplica {
     pub(crate) fn publish(&mut self, publish: Publish, ctx: &mut Context<'_>) {
         if let Some(publish) = self.outgoing.intercept(publish, &mut self.publisher, &mut self.local, ctx) {
             self.publisher.publish(publish, &mut self.local, ctx);
@@ -180,7 +179,7 @@ impl<P: Policy> PartitionReplica<P> {
 }
 
 /// Events from the node.
-impl<P: Policy> PartitionReplica<P> {
+impl PartitionReplica {
     pub(crate) fn tick(&mut self, ctx: &mut Context<'_>) {
         let (local, handing_off) = (&mut self.local, self.outgoing.is_active());
         local.update_last_heard(ctx.last_heard);
@@ -248,7 +247,7 @@ impl<P: Policy> PartitionReplica<P> {
 }
 
 /// Events from peers and observers.
-impl<P: Policy> PartitionReplica<P> {
+impl PartitionReplica {
     pub(crate) fn receive(&mut self, mut envelope: Envelope, ctx: &mut Context<'_>) {
         let (from, to, shrink_to) = (envelope.from, envelope.to, envelope.shrink_keys_to);
         let forwarded = envelope.forwarded.take();
@@ -291,7 +290,7 @@ impl<P: Policy> PartitionReplica<P> {
 }
 
 /// Events from the WAL, storage and the key index.
-impl<P: Policy> PartitionReplica<P> {
+impl PartitionReplica {
     pub(crate) fn on_persisted(&mut self, id: PersistId, now: BootTime) {
         self.publisher.on_flushed(self.local.on_persisted(id, now));
     }

@@ -10,9 +10,8 @@ use crate::node::config::NodeLimits;
 use crate::node::limits::load::Usage;
 use crate::node::membership::change_report;
 use crate::node::status::PartitionStatus;
-use crate::policy::Policy;
 
-impl<P: Policy> PartitionReplica<P> {
+impl PartitionReplica {
     pub(super) fn has_pending_writes(&self) -> bool {
         !self.publisher.is_empty() || !self.resolver.is_empty() || !self.offsets.is_empty()
     }

@@ -15,7 +15,6 @@ use quorate_proto::time::BootTime;
 use crate::envelope::{Envelope, TrafficClass};
 use crate::node::effect::NodeEffect;
 use crate::node::local::LocalReplica;
-use crate::policy::Policy;
 use crate::replica::QuiescentEffect;
 
 /// A quiescent leader takes a full tick this often, like a follower, for retention, checkpoints and the log clock.
@@ -69,12 +68,7 @@ impl WakeState {
     }
 
     /// A quiescent leader's tick. Returns false if a full tick is needed.
-    pub(super) fn tick<P: Policy>(
-        &self,
-        local: &mut LocalReplica<P>,
-        now: BootTime,
-        out: &mut Vec<NodeEffect>,
-    ) -> bool {
+    pub(super) fn tick(&self, local: &mut LocalReplica, now: BootTime, out: &mut Vec<NodeEffect>) -> bool {
         let group = local.group();
         let (raft, nodes) = local.raft_and_nodes();
         let emit = |effect| match effect {
@@ -93,8 +87,8 @@ impl WakeState {
 }
 
 /// Handles a message from `node` that carries nothing new. Returns false if the partition must be woken for it.
-pub(crate) fn receive_quiescent<P: Policy>(
-    local: &mut LocalReplica<P>,
+pub(crate) fn receive_quiescent(
+    local: &mut LocalReplica,
     node: NodeId,
     envelope: &Envelope,
     now: BootTime,
@@ -112,7 +106,7 @@ pub(crate) fn receive_quiescent<P: Policy>(
 }
 
 /// Whether `report` contains nothing that can change between two ticks merely because time passes.
-pub(crate) fn report_is_stable<P: Policy>(report: &ReplicaReport, local: &LocalReplica<P>) -> bool {
+pub(crate) fn report_is_stable(report: &ReplicaReport, local: &LocalReplica) -> bool {
     let expires = report.leader_silent || report.resigned_for_fence || report.keys.shortened || report.change.is_some();
     // A voter that the directory has dropped stops being heard, even if the same nodes are.
     let all_placed = local.raft().voters().into_iter().all(|voter| local.node_of(voter).is_some());

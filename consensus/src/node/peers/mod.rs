@@ -12,7 +12,7 @@ use quorate_proto::time::BootTime;
 use crate::envelope::{Envelope, Probe, ProbeKind};
 use crate::node::config::NodeConfig;
 use crate::node::effect::NodeEffect;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 use links::{LinkMonitor, Outgoing};
 
 /// What this node knows about the other data nodes.
@@ -29,14 +29,14 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn new<P: Policy>(config: &NodeConfig, now: BootTime) -> Self {
+    pub(crate) fn new(config: &NodeConfig, now: BootTime) -> Self {
         Self {
             me: config.hello.node,
             incarnation: config.hello.incarnation,
             addresses: Vec::new(),
             last_heard: BTreeMap::new(),
             received_bytes: (!config.shard.is_primary()).then(BTreeMap::new),
-            links: LinkMonitor::new(config.timing.tick / 2, P::enforces(Rule::SlowLinkWitness), now),
+            links: LinkMonitor::new(config.timing.tick / 2, Rule::SlowLinkWitness.is_enforced(), now),
         }
     }
 

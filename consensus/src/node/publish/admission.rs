@@ -16,7 +16,7 @@ use crate::node::publish::overload::LoadShedder;
 use crate::node::publish::pipeline::Pipeline;
 use crate::node::refuse;
 use crate::partition::Admission;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// A publish that is not refused.
 pub(super) enum Accepted {
@@ -34,12 +34,12 @@ pub(super) struct AdmissionControl {
 }
 
 impl AdmissionControl {
-    pub(super) fn admit<P: Policy>(
+    pub(super) fn admit(
         &mut self,
         publish: &Publish,
         pipeline: &Pipeline,
         shedder: &LoadShedder,
-        local: &LocalReplica<P>,
+        local: &LocalReplica,
         ctx: &Context<'_>,
     ) -> Result<Accepted, Refusal> {
         let assignment = local.assignment();
@@ -50,13 +50,14 @@ impl AdmissionControl {
         let batch = BatchView::parse_verified(publish.batch.clone())
             .map_err(|error| refuse::bad_batch(assignment, error.to_string()))?;
         let header = *batch.header();
-        if !P::enforces(Rule::KeysAtApply) && batch.descriptors().all(|record| self.mutant_keys.contains(&record.key)) {
+        if !Rule::KeysAtApply.is_enforced() && batch.descriptors().all(|record| self.mutant_keys.contains(&record.key))
+        {
             let (base_offset, count) = (local.state_machine().high_watermark().get(), header.count);
             let receipt =
                 Receipt { base_offset, count, duplicate_batch: true, offsets_known: true, ..Receipt::default() };
             return Ok(Accepted::Duplicate(header, receipt));
         }
-        match local.state_machine().admit_as::<P>(&header, &publish.principal, pipeline.in_flight()) {
+        match local.state_machine().admit_as(&header, &publish.principal, pipeline.in_flight()) {
             Admission::Duplicate(receipt) => return Ok(Accepted::Duplicate(header, receipt)),
             Admission::Refuse(refusal) => return Err(refusal),
             Admission::Append => {}
@@ -66,7 +67,7 @@ impl AdmissionControl {
         }
         local.check_disk_space(ctx)?;
         check_queues(publish.batch.len() as u64, header.priority, pipeline, local, ctx)?;
-        if !P::enforces(Rule::KeysAtApply) {
+        if !Rule::KeysAtApply.is_enforced() {
             self.mutant_keys.extend(batch.descriptors().map(|record| record.key).filter(|key| !key.is_none()));
         }
         Ok(Accepted::New(header))
@@ -74,11 +75,11 @@ impl AdmissionControl {
 }
 
 /// Backpressure: every queue is bounded. A batch that does not fit is refused with a retry delay, never buffered.
-fn check_queues<P: Policy>(
+fn check_queues(
     size: u64,
     priority: Priority,
     pipeline: &Pipeline,
-    local: &LocalReplica<P>,
+    local: &LocalReplica,
     ctx: &Context<'_>,
 ) -> Result<(), Refusal> {
     let limits = &ctx.config.limits;

@@ -14,7 +14,6 @@ use quorate_proto::control::OverloadLevel;
 use crate::effect::Note;
 use crate::node::context::Context;
 use crate::node::local::LocalReplica;
-use crate::policy::Policy;
 
 /// Each level and the multiple of the threshold at which it begins, highest first.
 const LEVELS: [(OverloadLevel, u32); 3] =
@@ -43,7 +42,7 @@ impl LoadShedder {
         self.lag
     }
 
-    pub(super) fn update<P: Policy>(&mut self, lag: Duration, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(super) fn update(&mut self, lag: Duration, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         self.lag = lag;
         let level = next_level(self.level, lag, ctx.config.limits.degraded_after);
         if level != self.level {

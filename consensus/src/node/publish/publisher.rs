@@ -22,7 +22,6 @@ use crate::node::publish::overload::LoadShedder;
 use crate::node::publish::pipeline::{Pipeline, Request};
 use crate::node::publish::stalls::StallTracker;
 use crate::node::refuse;
-use crate::policy::Policy;
 
 /// The publishes of one partition.
 #[derive(Debug, Default)]
@@ -38,7 +37,7 @@ pub(crate) struct Publisher {
 
 impl Publisher {
     /// Admits a publish to the pipeline, or answers it now.
-    pub(crate) fn publish<P: Policy>(&mut self, publish: Publish, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn publish(&mut self, publish: Publish, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         self.update_overload(local, ctx);
         match self.admission.admit(&publish, &self.pipeline, &self.shedder, local, ctx) {
             Ok(Accepted::New(header)) => {
@@ -68,11 +67,11 @@ impl Publisher {
     ///
     /// Nothing is proposed during a handoff, nor while the leader is fenced: if it then resigns, the queued publishes
     /// can still be refused as definitely not applied.
-    pub(crate) fn propose<P: Policy>(
+    pub(crate) fn propose(
         &mut self,
         allowance: Allowance,
         handing_off: bool,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &mut Context<'_>,
     ) -> bool {
         let pipeline = &mut self.pipeline;
@@ -106,12 +105,7 @@ impl Publisher {
 
     /// Answers the publishes of applied entries, taking their outcomes out of `results`. A fenced leader may do this
     /// (F2), because a publish is answered only by an entry of the term in which it was admitted.
-    pub(crate) fn on_applied<P: Policy>(
-        &mut self,
-        results: &mut [EntryResult],
-        local: &mut LocalReplica<P>,
-        ctx: &mut Context<'_>,
-    ) {
+    pub(crate) fn on_applied(&mut self, results: &mut [EntryResult], local: &mut LocalReplica, ctx: &mut Context<'_>) {
         let mut answers = Vec::new();
         for result in results {
             let (index, publishes) = (result.index, self.pipeline.on_applied(result.term, result.index, ctx.now));
@@ -134,11 +128,11 @@ impl Publisher {
     }
 
     /// Every answer to a publish passes through here.
-    pub(crate) fn answer<P: Policy>(
+    pub(crate) fn answer(
         &mut self,
         ticket: Ticket,
         result: Result<Receipt, Refusal>,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         let committed = result.is_ok();
@@ -158,11 +152,11 @@ impl Publisher {
     }
 
     /// The leadership of `term` ended: refuses all publishes (W4). The SDK retries them with the same identity.
-    pub(crate) fn on_step_down<P: Policy>(
+    pub(crate) fn on_step_down(
         &mut self,
         term: Term,
         leader: Option<NodeId>,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         self.stalls.on_step_down(ctx.now);
@@ -176,7 +170,7 @@ impl Publisher {
     }
 
     /// The node is shutting down: refuses the publishes that are not proposed yet.
-    pub(crate) fn on_shutdown<P: Policy>(&mut self, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn on_shutdown(&mut self, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         for request in self.pipeline.take_queued() {
             self.answer(request.ticket, Err(refuse::shutting_down(local.assignment(), ctx.node())), local, ctx);
         }
@@ -187,12 +181,12 @@ impl Publisher {
         self.pipeline.take_queued().into_iter().map(move |request| to_publish(request, group))
     }
 
-    pub(crate) fn on_tick<P: Policy>(&mut self, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn on_tick(&mut self, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         self.update_overload(local, ctx);
         self.stalls.on_tick(!self.pipeline.is_empty(), ctx.now);
     }
 
-    fn update_overload<P: Policy>(&mut self, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+    fn update_overload(&mut self, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         let waiting = [self.pipeline.oldest_proposed(), local.oldest_write(), self.window_wait];
         let oldest = waiting.into_iter().flatten().min().filter(|_| local.is_leader());
         self.shedder.update(oldest.map_or(Duration::ZERO, |at| ctx.now.since(at)), local, ctx);
@@ -257,7 +251,7 @@ impl Publisher {
 }
 
 /// The age of the first publishes after an election shows since when clients have been waiting.
-fn date_outage<P: Policy>(header: &BatchHeader, local: &mut LocalReplica<P>, ctx: &Context<'_>) {
+fn date_outage(header: &BatchHeader, local: &mut LocalReplica, ctx: &Context<'_>) {
     if local.is_newly_elected() {
         let time = local.next_entry_time(ctx).log_time;
         let to_boot_time = |then: LogTime| ctx.now - time.since(then);
@@ -267,7 +261,7 @@ fn date_outage<P: Policy>(header: &BatchHeader, local: &mut LocalReplica<P>, ctx
 }
 
 /// The nodes that are known to have flushed `index`.
-fn durable_on<P: Policy>(index: LogIndex, matched: &[(ReplicaId, LogIndex)], local: &LocalReplica<P>) -> Vec<u64> {
+fn durable_on(index: LogIndex, matched: &[(ReplicaId, LogIndex)], local: &LocalReplica) -> Vec<u64> {
     let mut nodes: Vec<u64> = matched
         .iter()
         .filter(|(replica, at)| *replica != local.id() && *at >= index)

@@ -19,7 +19,6 @@ use crate::node::local::LocalReplica;
 use crate::node::publish::proposals::Proposals;
 use crate::node::refuse;
 use crate::partition::{KeyIndexResults, KeyStatus};
-use crate::policy::Policy;
 
 /// The maximum number of keys in one entry.
 const ENTRY_KEYS: usize = 1_024;
@@ -44,7 +43,7 @@ impl Resolver {
     }
 
     /// Queues a request, or answers it now.
-    pub(crate) fn resolve<P: Policy>(&mut self, mut request: Resolve, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn resolve(&mut self, mut request: Resolve, local: &LocalReplica, ctx: &mut Context<'_>) {
         let now = local.next_entry_time(ctx).log_time;
         request.key = without_future_date(request.key, now);
         match self.admit(&request, local, ctx) {
@@ -60,12 +59,7 @@ impl Resolver {
 
     /// Returns the outcome if it is in memory, so that a prompt retry costs no entry. An outcome that is only in the
     /// key index is found when the entry is applied.
-    fn admit<P: Policy>(
-        &self,
-        request: &Resolve,
-        local: &LocalReplica<P>,
-        ctx: &Context<'_>,
-    ) -> Result<KeyStatus, Refusal> {
+    fn admit(&self, request: &Resolve, local: &LocalReplica, ctx: &Context<'_>) -> Result<KeyStatus, Refusal> {
         local.check_serving(ctx)?;
         if request.deadline <= ctx.now {
             return Err(refuse::deadline_exceeded(local.assignment()));
@@ -88,7 +82,7 @@ impl Resolver {
     }
 
     /// Proposes the queued requests, unless an entry is in flight or the leader is fenced or handing off.
-    pub(crate) fn propose<P: Policy>(&mut self, handing_off: bool, local: &mut LocalReplica<P>, ctx: &Context<'_>) {
+    pub(crate) fn propose(&mut self, handing_off: bool, local: &mut LocalReplica, ctx: &Context<'_>) {
         if self.queued.is_empty() || self.has_proposed() || handing_off || local.serving_term(ctx.now).is_none() {
             return;
         }
@@ -100,12 +94,7 @@ impl Resolver {
     }
 
     /// Answers the requests of applied entries. A fenced leader may do this too (F2): the outcomes are committed.
-    pub(crate) fn on_applied<P: Policy>(
-        &mut self,
-        results: &[EntryResult],
-        local: &LocalReplica<P>,
-        ctx: &mut Context<'_>,
-    ) {
+    pub(crate) fn on_applied(&mut self, results: &[EntryResult], local: &LocalReplica, ctx: &mut Context<'_>) {
         for result in results {
             let tickets = self.proposed.take_applied((result.term, result.index)).unwrap_or_default();
             for (ticket, outcome) in tickets.into_iter().zip(&result.key_outcomes) {
@@ -115,11 +104,11 @@ impl Resolver {
     }
 
     /// The leadership of `term` ended. Clients ask the next leader, whose answer is final in either case.
-    pub(crate) fn on_step_down<P: Policy>(
+    pub(crate) fn on_step_down(
         &mut self,
         term: Term,
         leader: Option<NodeId>,
-        local: &LocalReplica<P>,
+        local: &LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         for tickets in self.proposed.abandon() {
@@ -128,7 +117,7 @@ impl Resolver {
         self.refuse_queued(&local.stepped_down_refusal(leader, ctx), ctx);
     }
 
-    pub(crate) fn on_shutdown<P: Policy>(&mut self, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn on_shutdown(&mut self, local: &LocalReplica, ctx: &mut Context<'_>) {
         self.refuse_queued(&refuse::shutting_down(local.assignment(), ctx.node()), ctx);
     }
 
@@ -144,7 +133,7 @@ pub(crate) fn without_future_date(key: KeyToResolve, now: LogTime) -> KeyToResol
     KeyToResolve { created_at: if is_future { LogTime::ZERO } else { key.created_at }, ..key }
 }
 
-fn answer<P: Policy>(ticket: Ticket, outcome: KeyStatus, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+fn answer(ticket: Ticket, outcome: KeyStatus, local: &LocalReplica, ctx: &mut Context<'_>) {
     let report = KeyReport {
         outcome,
         term: local.raft().term(),

@@ -21,7 +21,7 @@ use crate::node::offsets::OffsetsReport;
 use crate::node::publish::resolves::without_future_date;
 use crate::node::refuse;
 use crate::partition::KeyIndexResults;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 pub(crate) use pending::Query;
 use pending::{PendingReads, Read};
 
@@ -32,12 +32,12 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub(crate) fn read<P: Policy>(
+    pub(crate) fn read(
         &mut self,
         ticket: Ticket,
         query: Query,
         key_index: &mut KeyIndexClient,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         let limit = ctx.config.limits.partition_reads;
@@ -47,7 +47,7 @@ impl Reader {
         } else if self.pending.len() >= limit {
             let what = "pending reads in this partition";
             refuse_read(&read, refuse::busy_count(local.assignment(), what, limit, refuse::DEFAULT_RETRY), ctx);
-        } else if !P::enforces(Rule::ReadBarrier) {
+        } else if !Rule::ReadBarrier.is_enforced() {
             self.answer(read, KeyIndexResults::new(), key_index, local, ctx);
         } else if ctx.config.lease_reads {
             // The lease stands in for the majority's confirmation. The commit index must still be applied first.
@@ -60,12 +60,12 @@ impl Reader {
     }
 
     /// The read may be answered once `index` is applied.
-    pub(crate) fn on_confirmed<P: Policy>(
+    pub(crate) fn on_confirmed(
         &mut self,
         ticket: Ticket,
         index: LogIndex,
         key_index: &mut KeyIndexClient,
-        local: &LocalReplica<P>,
+        local: &LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         self.pending.confirm(ticket, index);
@@ -73,24 +73,19 @@ impl Reader {
     }
 
     /// Answers the reads whose index is applied.
-    pub(crate) fn answer_ready<P: Policy>(
-        &mut self,
-        key_index: &mut KeyIndexClient,
-        local: &LocalReplica<P>,
-        ctx: &mut Context<'_>,
-    ) {
+    pub(crate) fn answer_ready(&mut self, key_index: &mut KeyIndexClient, local: &LocalReplica, ctx: &mut Context<'_>) {
         for read in self.pending.take_ready(local.state_machine().applied().0) {
             self.answer_if_serving(read, KeyIndexResults::new(), key_index, local, ctx);
         }
     }
 
     /// The key index answered `lookup`. Does nothing unless a read is waiting for it.
-    pub(crate) fn on_keys_found<P: Policy>(
+    pub(crate) fn on_keys_found(
         &mut self,
         lookup: KeyLookupId,
         found: KeyIndexResults,
         key_index: &mut KeyIndexClient,
-        local: &LocalReplica<P>,
+        local: &LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         let Some((read, mut known)) = self.pending.take_lookup(lookup) else { return };
@@ -104,7 +99,7 @@ impl Reader {
     }
 
     /// Raft cannot confirm this read any more.
-    pub(crate) fn on_lost<P: Policy>(&mut self, ticket: Ticket, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn on_lost(&mut self, ticket: Ticket, local: &LocalReplica, ctx: &mut Context<'_>) {
         if let Some(read) = self.pending.remove(ticket) {
             refuse_read(&read, local.not_leader_refusal(), ctx);
         }
@@ -117,12 +112,12 @@ impl Reader {
     }
 
     /// The replica must still serve, in the term in which the read arrived (F2).
-    fn answer_if_serving<P: Policy>(
+    fn answer_if_serving(
         &mut self,
         read: Read,
         found: KeyIndexResults,
         key_index: &mut KeyIndexClient,
-        local: &LocalReplica<P>,
+        local: &LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         if read.term == local.raft().term() && local.serving_term(ctx.now) == Some(read.term) {
@@ -135,12 +130,12 @@ impl Reader {
     }
 
     /// Answers from the applied state, or starts a lookup in the key index if `found` is not enough.
-    fn answer<P: Policy>(
+    fn answer(
         &mut self,
         read: Read,
         found: KeyIndexResults,
         key_index: &mut KeyIndexClient,
-        local: &LocalReplica<P>,
+        local: &LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         let Read { ticket, term, as_of, .. } = read;

@@ -7,7 +7,6 @@ use quorate_proto::time::BootTime;
 
 use crate::node::context::Context;
 use crate::node::local::LocalReplica;
-use crate::policy::Policy;
 
 /// Remembers in which term each entry was proposed, so that it is proposed only once.
 #[derive(Debug, Default)]
@@ -18,13 +17,7 @@ pub(crate) struct ClockJumpRecorder {
 
 impl ClockJumpRecorder {
     /// `publishing`: publishes are pending, and their entries will record a jump anyway.
-    pub(crate) fn on_tick<P: Policy>(
-        &mut self,
-        publishing: bool,
-        handing_off: bool,
-        local: &mut LocalReplica<P>,
-        ctx: &Context<'_>,
-    ) {
+    pub(crate) fn on_tick(&mut self, publishing: bool, handing_off: bool, local: &mut LocalReplica, ctx: &Context<'_>) {
         if !publishing && !handing_off {
             self.record_jump(local, ctx);
         }
@@ -33,7 +26,7 @@ impl ClockJumpRecorder {
 
     /// The jump must be in the log before the next leader takes over. A node that started after the jump would trust
     /// the new time.
-    fn record_jump<P: Policy>(&mut self, local: &mut LocalReplica<P>, ctx: &Context<'_>) {
+    fn record_jump(&mut self, local: &mut LocalReplica, ctx: &Context<'_>) {
         let time = local.next_entry_time(ctx);
         if time.clock_jumped && !local.state_machine().expiry_paused() {
             propose_once(&mut self.jump_proposed, time, local, ctx.now);
@@ -42,7 +35,7 @@ impl ClockJumpRecorder {
 
     /// Resumes expiry. The leader got its lease in this term, and cluster time came with it. So it would know of a jump
     /// that paused expiry after the acceptance.
-    fn record_acceptance<P: Policy>(&mut self, handing_off: bool, local: &mut LocalReplica<P>, ctx: &Context<'_>) {
+    fn record_acceptance(&mut self, handing_off: bool, local: &mut LocalReplica, ctx: &Context<'_>) {
         let time = EntryTime { jump_accepted: true, ..ctx.cluster_time.entry_time(ctx.now) };
         let is_paused = local.state_machine().expiry_paused();
         if time.clock_jumped || !is_paused {
@@ -56,12 +49,7 @@ impl ClockJumpRecorder {
 }
 
 /// Proposes an entry stamped `time`, unless the replica does not serve or has already done so in this term.
-fn propose_once<P: Policy>(
-    proposed_in: &mut Option<Term>,
-    time: EntryTime,
-    local: &mut LocalReplica<P>,
-    now: BootTime,
-) -> bool {
+fn propose_once(proposed_in: &mut Option<Term>, time: EntryTime, local: &mut LocalReplica, now: BootTime) -> bool {
     let Some(term) = local.serving_term(now).filter(|term| *proposed_in != Some(*term)) else { return false };
     let proposed = local.propose(EntryBuilder::trim(local.state_machine().low_watermark(), time), now).is_some();
     if proposed {

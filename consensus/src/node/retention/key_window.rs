@@ -8,15 +8,14 @@ use crate::envelope::TrafficClass;
 use crate::node::context::Context;
 use crate::node::limits::key_capacity::KeyWindowSize;
 use crate::node::local::LocalReplica;
-use crate::policy::Policy;
 
-pub(crate) fn key_window_size<P: Policy>(local: &LocalReplica<P>) -> KeyWindowSize {
+pub(crate) fn key_window_size(local: &LocalReplica) -> KeyWindowSize {
     let keys = local.state_machine().key_count() as u64;
     // Nothing is appended to a deleted topic, so its window cannot shrink.
     KeyWindowSize { keys, min: if local.assignment().deleted { keys } else { configured_min(local).into() } }
 }
 
-fn configured_min<P: Policy>(local: &LocalReplica<P>) -> u32 {
+fn configured_min(local: &LocalReplica) -> u32 {
     local.assignment().retention.key_window_limits().min
 }
 
@@ -29,7 +28,7 @@ pub(crate) struct KeyWindowResizer {
 
 impl KeyWindowResizer {
     /// Proposes the topic's configured minimum if the log has a different one.
-    pub(crate) fn on_tick<P: Policy>(&mut self, handing_off: bool, local: &mut LocalReplica<P>, ctx: &Context<'_>) {
+    pub(crate) fn on_tick(&mut self, handing_off: bool, local: &mut LocalReplica, ctx: &Context<'_>) {
         let min = configured_min(local);
         let is_proposed = local.leader_term().is_some_and(|term| self.proposed == Some((term, min)));
         if local.state_machine().keys_min() != min as usize && !is_proposed && !handing_off {
@@ -38,11 +37,11 @@ impl KeyWindowResizer {
     }
 
     /// This node has too many keys: shrinks the window to `length`, or asks the leader to.
-    pub(crate) fn request_shrink<P: Policy>(
+    pub(crate) fn request_shrink(
         &mut self,
         length: u32,
         handing_off: bool,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         if local.is_leader() {
@@ -53,20 +52,14 @@ impl KeyWindowResizer {
     }
 
     /// Proposes to shrink the window, unless it is short enough: a lagging follower may repeat an old request.
-    pub(crate) fn shrink<P: Policy>(
-        &mut self,
-        length: u32,
-        handing_off: bool,
-        local: &mut LocalReplica<P>,
-        ctx: &Context<'_>,
-    ) {
+    pub(crate) fn shrink(&mut self, length: u32, handing_off: bool, local: &mut LocalReplica, ctx: &Context<'_>) {
         let window = key_window_size(local);
         if window.keys > window.limit_for(length) && !handing_off {
             self.propose(Some(length), local, ctx);
         }
     }
 
-    fn propose<P: Policy>(&mut self, shrink_to: Option<u32>, local: &mut LocalReplica<P>, ctx: &Context<'_>) {
+    fn propose(&mut self, shrink_to: Option<u32>, local: &mut LocalReplica, ctx: &Context<'_>) {
         let Some(term) = local.serving_term(ctx.now) else { return };
         let min = configured_min(local);
         if local.propose(EntryBuilder::config(min, shrink_to, local.next_entry_time(ctx)), ctx.now).is_some() {

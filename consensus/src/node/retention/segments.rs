@@ -20,7 +20,6 @@ use crate::node::effect::NodeEffect;
 use crate::node::local::LocalReplica;
 use crate::node::tiering;
 use crate::partition::RemoteLog;
-use crate::policy::Policy;
 
 /// The maximum number of closed segments in one survey. Later ones are trimmed after the next survey.
 pub const SURVEY_SEGMENTS_MAX: usize = 16;
@@ -129,7 +128,7 @@ pub(crate) struct LogTrimmer {
 
 impl LogTrimmer {
     /// Requests a survey if one is due. With unlimited retention, surveys stop once the oldest record is known.
-    pub(crate) fn survey_if_due<P: Policy>(&mut self, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn survey_if_due(&mut self, local: &LocalReplica, ctx: &mut Context<'_>) {
         let (retention, state) = (local.assignment().retention, local.state_machine());
         let is_empty = state.low_watermark() == state.high_watermark();
         let (limits, is_tiered) = (&ctx.config.limits, tiering::is_used(local));
@@ -144,7 +143,7 @@ impl LogTrimmer {
         }
     }
 
-    fn request_survey<P: Policy>(&mut self, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+    fn request_survey(&mut self, local: &LocalReplica, ctx: &mut Context<'_>) {
         self.last_survey = Some(ctx.now);
         ctx.out.push(NodeEffect::SurveySegments {
             group: local.group(),
@@ -155,11 +154,11 @@ impl LogTrimmer {
 
     /// Storage has answered a survey: rolls the active segment or proposes a trim. `defer_trim` leaves the trim to the
     /// next survey: during a handoff, or while an entry in flight may change which records a group needs.
-    pub(crate) fn on_survey<P: Policy>(
+    pub(crate) fn on_survey(
         &mut self,
         survey: SegmentSurvey,
         defer_trim: bool,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &mut Context<'_>,
     ) {
         let (retention, state) = (local.assignment().retention, local.state_machine());
@@ -189,14 +188,14 @@ impl LogTrimmer {
         }
     }
 
-    fn roll<P: Policy>(&mut self, local: &LocalReplica<P>, ctx: &mut Context<'_>) {
+    fn roll(&mut self, local: &LocalReplica, ctx: &mut Context<'_>) {
         self.rolled = true;
         ctx.out.push(NodeEffect::RollSegment(local.group()));
         self.request_survey(local, ctx);
     }
 
     /// Only the serving leader moves the low watermark, and only through an entry (W6).
-    fn propose_trim<P: Policy>(&mut self, low: Offset, time: EntryTime, local: &mut LocalReplica<P>, now: BootTime) {
+    fn propose_trim(&mut self, low: Offset, time: EntryTime, local: &mut LocalReplica, now: BootTime) {
         let Some(term) = local.serving_term(now) else { return };
         let proposed = self.proposed.filter(|(in_term, _)| *in_term == term).map(|(_, low)| low);
         if low <= local.state_machine().low_watermark().max(proposed.unwrap_or_default()) {

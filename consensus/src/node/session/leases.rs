@@ -9,7 +9,6 @@ use quorate_proto::time::BootTime;
 use crate::node::effect::NodeEffect;
 use crate::node::hosting::HostedReplicas;
 use crate::node::wal_health::WalHealth;
-use crate::policy::Policy;
 use crate::timing::Timing;
 
 /// Decides which leases to request.
@@ -23,10 +22,10 @@ pub(crate) struct LeaseRequester {
 
 impl LeaseRequester {
     /// One request for all leases that are due among `groups`. Without a recent flush, this writes a canary instead.
-    pub(crate) fn next_request<P: Policy>(
+    pub(crate) fn next_request(
         &mut self,
         groups: &[RaftGroupId],
-        replicas: &HostedReplicas<P>,
+        replicas: &HostedReplicas,
         wal: &mut WalHealth,
         timing: &Timing,
         now: BootTime,

@@ -20,7 +20,6 @@ use quorate_proto::time::BootTime;
 use crate::node::effect::{NodeEffect, ObserverTarget};
 use crate::node::hosting::HostedReplicas;
 use crate::node::partition_replica::quiescence::report_is_stable;
-use crate::policy::Policy;
 use crate::timing::Timing;
 use cached_directory::CachedDirectory;
 use reported::ReportedState;
@@ -83,11 +82,11 @@ impl ObserverSessions {
     }
 
     /// A session has opened: sends the hello if there is one, and repeats all release notices, which may have been lost.
-    pub(crate) fn on_opened<P: Policy>(
+    pub(crate) fn on_opened(
         &mut self,
         observer: NodeId,
         hello: Option<&Hello>,
-        replicas: &HostedReplicas<P>,
+        replicas: &HostedReplicas,
         now: BootTime,
         out: &mut Vec<NodeEffect>,
     ) {
@@ -128,10 +127,10 @@ impl ObserverSessions {
     }
 
     /// Sends the periodic heartbeat. `health` has its sequence number, its time and the node's health.
-    pub(crate) fn send_heartbeat<P: Policy>(
+    pub(crate) fn send_heartbeat(
         &mut self,
         health: Heartbeat,
-        replicas: &mut HostedReplicas<P>,
+        replicas: &mut HostedReplicas,
         last_heard: &BTreeMap<NodeId, BootTime>,
         timing: &Timing,
         out: &mut Vec<NodeEffect>,
@@ -167,11 +166,11 @@ impl ObserverSessions {
     }
 
     /// Reports `groups` at once, between two periodic heartbeats (P2).
-    pub(crate) fn send_changes<P: Policy>(
+    pub(crate) fn send_changes(
         &mut self,
         health: Heartbeat,
         groups: &[RaftGroupId],
-        replicas: &mut HostedReplicas<P>,
+        replicas: &mut HostedReplicas,
         last_heard: &BTreeMap<NodeId, BootTime>,
         out: &mut Vec<NodeEffect>,
     ) {

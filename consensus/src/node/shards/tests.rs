@@ -9,7 +9,6 @@ use crate::node::limits::load::Usage;
 use crate::node::peers::Peers;
 use crate::node::tests::harness::config;
 use crate::node::{NodeEvent, NodeLimits};
-use crate::policy::Production;
 
 #[test]
 fn each_lease_verdict_reaches_the_shard_of_its_group_and_no_other() {
@@ -31,7 +30,7 @@ fn each_lease_verdict_reaches_the_shard_of_its_group_and_no_other() {
 #[test]
 fn a_shard_may_use_the_key_capacity_that_the_others_leave() {
     let now = BootTime(1);
-    let mut peers = Peers::new::<Production>(&config(1, 1, &NodeLimits::default()), now);
+    let mut peers = Peers::new(&config(1, 1, &NodeLimits::default()), now);
     let [mut first, mut second] = [0, 1].map(|index| ShardExchange::new(Shard::new(index, 2).expect("valid"), now));
     assert_eq!(first.key_limit(100), 100);
     for (keys, limit) in [(10, 90), (80, 50)] {

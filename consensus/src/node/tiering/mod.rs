@@ -27,7 +27,7 @@ use crate::node::effect::NodeEffect;
 use crate::node::local::LocalReplica;
 use crate::node::retention::segments::{trim_point, SegmentSurvey};
 use crate::partition::RemoteLog;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// The intervals and sizes of tiered storage.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,10 +84,10 @@ pub(crate) struct Tiering {
 
 impl Tiering {
     /// Gives readers the remote log if it has changed, and returns whether it has.
-    pub(crate) fn announce<P: Policy>(
+    pub(crate) fn announce(
         &mut self,
         checkpoints: &mut Checkpoints,
-        local: &LocalReplica<P>,
+        local: &LocalReplica,
         ctx: &mut Context<'_>,
     ) -> bool {
         let log = local.state_machine().remote();
@@ -104,11 +104,11 @@ impl Tiering {
     }
 
     /// Storage has measured the segments. A leader proposes to delete the uploaded ones beyond the local limits (T3).
-    pub(crate) fn on_survey<P: Policy>(
+    pub(crate) fn on_survey(
         &mut self,
         survey: &SegmentSurvey,
         handing_off: bool,
-        local: &mut LocalReplica<P>,
+        local: &mut LocalReplica,
         ctx: &Context<'_>,
     ) {
         if !is_used(local) {
@@ -122,7 +122,7 @@ impl Tiering {
             return;
         }
         let mut start = trim_point(retention.local(), survey, local.log_time(ctx.now));
-        if P::enforces(Rule::UploadBeforeLocalTrim) {
+        if Rule::UploadBeforeLocalTrim.is_enforced() {
             start = start.min(remote.end());
         }
         if let Some(start) = start.filter(|start| *start > remote.local_start()) {
@@ -149,7 +149,7 @@ impl Tiering {
 
     /// Proposes a finished job's change, or starts the next job. Only a serving leader does either: it has applied every
     /// entry of earlier terms, so it knows all objects that they committed.
-    pub(crate) fn advance<P: Policy>(&mut self, handing_off: bool, local: &mut LocalReplica<P>, ctx: &mut Context<'_>) {
+    pub(crate) fn advance(&mut self, handing_off: bool, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         self.leadership.take_if(|leader| Some(leader.last_job.term) != local.leader_term());
         if !is_used(local) || handing_off || ctx.shutting_down {
             return;
@@ -176,7 +176,7 @@ impl Tiering {
     }
 
     /// The leader's report. `None` on a follower, or if the partition does not use tiered storage.
-    pub(crate) fn status<P: Policy>(&self, local: &LocalReplica<P>) -> Option<Box<TieringStatus>> {
+    pub(crate) fn status(&self, local: &LocalReplica) -> Option<Box<TieringStatus>> {
         let (leader, state) =
             (self.leadership.as_ref().filter(|_| local.is_leader() && is_used(local))?, local.state_machine());
         let is_waiting = local.assignment().retention.tiered && state.upload_start() < state.high_watermark();
@@ -197,11 +197,11 @@ impl Tiering {
 }
 
 /// Objects stay readable, and retention deletes them, after tiering has been turned off.
-pub(crate) fn is_used<P: Policy>(local: &LocalReplica<P>) -> bool {
+pub(crate) fn is_used(local: &LocalReplica) -> bool {
     local.assignment().retention.tiered || local.assignment().recovered || local.state_machine().remote().version() > 0
 }
 
-fn propose<P: Policy>(change: &Change, local: &mut LocalReplica<P>, ctx: &Context<'_>) -> Option<LogIndex> {
+fn propose(change: &Change, local: &mut LocalReplica, ctx: &Context<'_>) -> Option<LogIndex> {
     let entry = EntryBuilder::tiering(change, local.next_entry_time(ctx))?;
     local.propose(entry, ctx.now).map(|(_, index)| index)
 }

@@ -15,7 +15,7 @@ use super::job::{JobFailure, Sweep, TieringJob};
 use super::TieringLimits;
 use crate::node::local::LocalReplica;
 use crate::partition::RemoteLog;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// Housekeeping is not urgent and a sweep is expensive, so they wait this many times as long after a failure.
 const HOUSEKEEPING_RETRY_FACTOR: u32 = 10;
@@ -65,11 +65,11 @@ pub(super) struct Planner {
 
 impl Planner {
     /// The job to start now, with the ID `id`. The local segments are sealed up to `sealed_end`.
-    pub(super) fn next_job<P: Policy>(
+    pub(super) fn next_job(
         &mut self,
         id: JobId,
         sealed_end: Offset,
-        local: &LocalReplica<P>,
+        local: &LocalReplica,
         limits: &TieringLimits,
         now: BootTime,
     ) -> Option<TieringJob> {
@@ -107,7 +107,7 @@ impl Planner {
             Kind::Delete => TieringJob::Delete(self.obsolete.clone()),
             Kind::Sweep => {
                 let spare_from =
-                    if P::enforces(Rule::SweepSparesNewer) { id } else { JobId { term: Term(u64::MAX), ..id } };
+                    if Rule::SweepSparesNewer.is_enforced() { id } else { JobId { term: Term(u64::MAX), ..id } };
                 TieringJob::Sweep(Sweep {
                     log: state.remote().clone(),
                     manifest: self.written.as_ref()?.name,
@@ -127,12 +127,7 @@ impl Planner {
         kinds.into_iter().find(|(kind, wanted)| *wanted && is_ready(*kind)).map(|(kind, _)| kind)
     }
 
-    fn manifest_is_current<P: Policy>(
-        &mut self,
-        local: &LocalReplica<P>,
-        limits: &TieringLimits,
-        now: BootTime,
-    ) -> bool {
+    fn manifest_is_current(&mut self, local: &LocalReplica, limits: &TieringLimits, now: BootTime) -> bool {
         let (Some(written), state) = (&mut self.written, local.state_machine()) else { return false };
         if now >= written.recheck_at {
             written.recheck_at = now + limits.roll_interval;
@@ -213,11 +208,11 @@ fn dropped<'a>(old: &'a RemoteLog, new: &'a RemoteLog) -> impl Iterator<Item = O
     old.extents().iter().take_while(is_dropped).map(Extent::name)
 }
 
-fn topic_facts<P: Policy>(local: &LocalReplica<P>) -> (Offset, Retention, bool) {
+fn topic_facts(local: &LocalReplica) -> (Offset, Retention, bool) {
     (local.state_machine().low_watermark(), local.assignment().retention, local.assignment().deleted)
 }
 
-fn manifest<P: Policy>(local: &LocalReplica<P>, now: BootTime) -> Manifest {
+fn manifest(local: &LocalReplica, now: BootTime) -> Manifest {
     let (assignment, state) = (local.assignment(), local.state_machine());
     Manifest {
         topic: assignment.topic.clone(),

@@ -9,7 +9,7 @@ use quorate_proto::time::{BootTime, LogTime};
 
 use crate::node::time::cluster_time::ClusterTime;
 use crate::partition::Partition;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// After this long an earlier time is accepted too, because this node's clock may run slightly fast.
 const RESYNC_AFTER: Duration = Duration::from_secs(3_600);
@@ -17,11 +17,11 @@ const RESYNC_AFTER: Duration = Duration::from_secs(3_600);
 /// Cluster time as one partition sees it. Two kinds of clock jump show only in the log:
 /// - The clocks were set back while the node was down. The log is ahead of them, even after an acceptance.
 /// - The partition had no leader from a jump until after its acceptance. The log ends before both.
-pub(crate) fn cluster_time_for<P: Policy>(state: &Partition, cluster: &ClusterTime, now: BootTime) -> EntryTime {
+pub(crate) fn cluster_time_for(state: &Partition, cluster: &ClusterTime, now: BootTime) -> EntryTime {
     let (time, log) = (cluster.entry_time(now), state.log_time());
     let set_back = time.log_time > LogTime::ZERO
         && log.since(time.log_time.max(state.expiry_restarted_at())) > CLOCK_JUMP_THRESHOLD;
-    let missed = cluster.missed_jump(log) && P::enforces(Rule::MissedClockJump);
+    let missed = cluster.missed_jump(log) && Rule::MissedClockJump.is_enforced();
     let log_shows_jump = (set_back || missed) && !state.expiry_paused();
     EntryTime { clock_jumped: time.clock_jumped || log_shows_jump, ..time }
 }
@@ -39,8 +39,8 @@ pub(crate) struct LogClock {
 
 impl LogClock {
     /// Follows cluster time while that is trusted.
-    pub(crate) fn sync<P: Policy>(&mut self, state: &Partition, cluster: &ClusterTime, now: BootTime) {
-        let time = cluster_time_for::<P>(state, cluster, now);
+    pub(crate) fn sync(&mut self, state: &Partition, cluster: &ClusterTime, now: BootTime) {
+        let time = cluster_time_for(state, cluster, now);
         if time.clock_jumped || state.expiry_paused() {
             self.start_at(state.log_time(), now);
         } else {
@@ -50,14 +50,9 @@ impl LogClock {
 
     /// The timestamp for the next entry. While cluster time is untrusted, the log's own time continues. A clock that
     /// is wrong for a while therefore expires no record and leaves no trace.
-    pub(crate) fn next_entry_time<P: Policy>(
-        &self,
-        state: &Partition,
-        cluster: &ClusterTime,
-        now: BootTime,
-    ) -> EntryTime {
-        let time = cluster_time_for::<P>(state, cluster, now);
-        if !P::enforces(Rule::ClockJumpIgnored) {
+    pub(crate) fn next_entry_time(&self, state: &Partition, cluster: &ClusterTime, now: BootTime) -> EntryTime {
+        let time = cluster_time_for(state, cluster, now);
+        if !Rule::ClockJumpIgnored.is_enforced() {
             return time.log_time.into();
         }
         if time.clock_jumped || state.expiry_paused() {

@@ -10,7 +10,6 @@ use quorate_proto::time::{BootTime, LogTime};
 use super::plan_token;
 use crate::directory::CommandKind;
 use crate::observer::context::{AdminCall, Context, SharedState};
-use crate::policy::Policy;
 
 const SUBJECT: &str = "cluster time";
 const EFFECT: &str = "Expiry resumes on the partitions where it was paused. Their current \
@@ -27,17 +26,17 @@ pub struct TimePlan {
     pub effect: &'static str,
 }
 
-fn basis<P: Policy>(state: &SharedState<P>) -> String {
+fn basis(state: &SharedState) -> String {
     format!("accept-time {} {}", state.cfg.cluster, state.directory().time_accepted().0)
 }
 
-pub fn plan<P: Policy>(state: &SharedState<P>, now: BootTime) -> Result<TimePlan, Refusal> {
+pub fn plan(state: &SharedState, now: BootTime) -> Result<TimePlan, Refusal> {
     state.ensure_leading(SUBJECT)?;
     let time = state.clock.read(now);
     Ok(TimePlan { token: plan_token::issue(&basis(state), time), time, effect: EFFECT })
 }
 
-pub fn execute<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, token: &str) -> Result<(), Refusal> {
+pub fn execute(ctx: &mut Context<'_>, call: AdminCall, token: &str) -> Result<(), Refusal> {
     let TimePlan { time, effect, .. } = plan(ctx, ctx.now)?;
     plan_token::verify(token, &basis(ctx), time, SUBJECT, "cluster time jumped again, or was already accepted")?;
     // An unknown steady time is zero, and so counts as a forward jump.

@@ -12,7 +12,6 @@ use crate::observer::audit::describe;
 use crate::observer::context::{AdminCall, Context};
 use crate::observer::event::AdminRequest;
 use crate::observer::nodes::Sessions;
-use crate::policy::Policy;
 
 /// How long a directory without nodes waits for one that has cached an earlier directory. Nodes reconnect every second.
 const WAIT_FOR_NODES: Duration = Duration::from_secs(3);
@@ -20,8 +19,8 @@ const WAIT_FOR_NODES: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Proposes a change. The caller's right to make it has been checked.
-pub fn change<P: Policy>(
-    ctx: &mut Context<'_, P>,
+pub fn change(
+    ctx: &mut Context<'_>,
     call: AdminCall,
     sessions: &Sessions,
     change: PolicyChange,
@@ -48,7 +47,7 @@ pub struct InitialAdmin {
 
 impl InitialAdmin {
     /// Proposes the grant if it is due. Leader only.
-    pub fn on_round<P: Policy>(&mut self, ctx: &mut Context<'_, P>, sessions: &Sessions) {
+    pub fn on_round(&mut self, ctx: &mut Context<'_>, sessions: &Sessions) {
         let Some(principal) = &ctx.cfg.initial_admin else { return };
         let directory = ctx.directory();
         if ctx.now < self.next_attempt || directory.access_policy().has_admin() {

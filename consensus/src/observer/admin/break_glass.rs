@@ -17,7 +17,6 @@ use super::plan_token;
 use crate::arbiter::{permit_for, reporting_member, serving_leader, Arbiter, NEEDS_OPERATOR_AFTER};
 use crate::directory::CommandKind;
 use crate::observer::context::{AdminCall, Context, SharedState};
-use crate::policy::Policy;
 
 /// The usual time until a proposed permit is applied.
 const COMMIT_LATENCY: Duration = Duration::from_millis(100);
@@ -37,8 +36,8 @@ fn subject(name: PartitionName<'_>, node: &str) -> String {
     format!("{}, {node}", lookup::label(name))
 }
 
-pub fn plan<P: Policy>(
-    state: &SharedState<P>,
+pub fn plan(
+    state: &SharedState,
     now: BootTime,
     arbiter: &Arbiter,
     name: PartitionName<'_>,
@@ -114,8 +113,8 @@ pub fn plan<P: Policy>(
 }
 
 /// Proposes the permit of a plan, with its audit record.
-pub fn execute<P: Policy>(
-    ctx: &mut Context<'_, P>,
+pub fn execute(
+    ctx: &mut Context<'_>,
     call: AdminCall,
     arbiter: &Arbiter,
     name: PartitionName<'_>,

@@ -14,7 +14,6 @@ use crate::observer::context::SharedState;
 use crate::observer::control::Handoffs;
 use crate::observer::health::RejoinBarrier;
 use crate::observer::nodes::{Registrar, Sessions};
-use crate::policy::Policy;
 use crate::why::{
     explain, ChangeFacts, DiskState, Explanation, Facts, HandoffFacts, HealthFacts, LeaderFacts, ObserverFacts,
     PermitFacts, Precision, ProcessState, Remark, ReplicaFacts, ReportFacts, Runbook, StallFacts, Timeouts,
@@ -24,8 +23,8 @@ use crate::why::{
 const MAX_MISSED_ROUNDS: u32 = 10;
 
 /// A read-only view of an observer at one instant.
-pub struct Explainer<'a, P: Policy> {
-    pub state: &'a SharedState<P>,
+pub struct Explainer<'a> {
+    pub state: &'a SharedState,
     pub inputs: DecisionInputs<'a>,
     pub arbiter: &'a Arbiter,
     pub handoffs: &'a Handoffs,
@@ -34,7 +33,7 @@ pub struct Explainer<'a, P: Policy> {
     pub rejoin: &'a RejoinBarrier,
 }
 
-impl<P: Policy> Explainer<'_, P> {
+impl Explainer<'_> {
     pub fn partition(&self, group: RaftGroupId) -> Option<Explanation> {
         self.inputs.directory.partition(group).map(|partition| explain(&self.facts(partition)))
     }

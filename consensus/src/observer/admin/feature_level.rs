@@ -8,12 +8,11 @@ use quorate_proto::refusal::{Reason, Refusal};
 use crate::directory::CommandKind;
 use crate::observer::context::{AdminCall, Context};
 use crate::observer::log::Pending;
-use crate::policy::Policy;
 
 const SUBJECT: &str = "the cluster";
 
 /// The name and highest supported level of every observer and data node. An unreported level counts as the first.
-fn supported_levels<P: Policy>(ctx: &Context<'_, P>) -> Vec<(String, FeatureLevel)> {
+fn supported_levels(ctx: &Context<'_>) -> Vec<(String, FeatureLevel)> {
     let observers = ctx.cfg.members.iter().map(|member| {
         let info = ctx.observer_info(*member, ctx.now);
         info.map_or_else(|| (member.to_string(), FIRST_LEVEL), |info| (info.name.clone(), info.feature_level))
@@ -26,11 +25,11 @@ fn supported_levels<P: Policy>(ctx: &Context<'_, P>) -> Vec<(String, FeatureLeve
     observers.chain(nodes).map(|(name, level)| (name, level.max(FIRST_LEVEL))).collect()
 }
 
-fn common_level<P: Policy>(ctx: &Context<'_, P>) -> FeatureLevel {
+fn common_level(ctx: &Context<'_>) -> FeatureLevel {
     supported_levels(ctx).into_iter().map(|(_, level)| level).min().unwrap_or(FIRST_LEVEL)
 }
 
-pub fn finalize_before_first_topic<P: Policy>(ctx: &mut Context<'_, P>) {
+pub fn finalize_before_first_topic(ctx: &mut Context<'_>) {
     let level = common_level(ctx);
     if ctx.directory().is_empty() && level > ctx.directory().feature_level() {
         ctx.propose(CommandKind::Finalize(level), Pending::Detached);
@@ -38,7 +37,7 @@ pub fn finalize_before_first_topic<P: Policy>(ctx: &mut Context<'_, P>) {
 }
 
 /// Raises the finalized level to the highest one that all observers and data nodes support.
-pub fn finalize<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall) -> Result<(), Refusal> {
+pub fn finalize(ctx: &mut Context<'_>, call: AdminCall) -> Result<(), Refusal> {
     ctx.ensure_leading(SUBJECT)?;
     let (level, own) = (common_level(ctx), ctx.cfg.me.feature_level.max(FIRST_LEVEL));
     let current = ctx.directory().feature_level();

@@ -8,11 +8,10 @@ use crate::arbiter::{plan_handoff, serving_leader};
 use crate::directory::{CommandKind, Directory};
 use crate::observer::context::{AdminCall, Context};
 use crate::observer::control::{Controller, HandoffRequest, HANDOFF_TIMEOUT};
-use crate::policy::Policy;
 
 /// Moves a partition's leader to the node `to`. The call is answered when the handoff has succeeded or failed.
-pub fn hand_off<P: Policy>(
-    ctx: &mut Context<'_, P>,
+pub fn hand_off(
+    ctx: &mut Context<'_>,
     call: AdminCall,
     controller: &mut Controller,
     name: PartitionName<'_>,
@@ -41,7 +40,7 @@ pub fn hand_off<P: Policy>(
     Ok(())
 }
 
-pub fn unpin<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, name: PartitionName<'_>) -> Result<(), Refusal> {
+pub fn unpin(ctx: &mut Context<'_>, call: AdminCall, name: PartitionName<'_>) -> Result<(), Refusal> {
     let subject = lookup::label(name);
     ctx.ensure_leading(&subject)?;
     let group = lookup::partition(ctx.directory(), name)?.group;
@@ -49,7 +48,7 @@ pub fn unpin<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, name: Partiti
 }
 
 /// Starts or ends the drain of a node. The call is answered before the leaders have moved.
-pub fn drain<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, name: &str, draining: bool) -> Result<(), Refusal> {
+pub fn drain(ctx: &mut Context<'_>, call: AdminCall, name: &str, draining: bool) -> Result<(), Refusal> {
     ctx.ensure_leading(name)?;
     let node = lookup::node(ctx.directory(), name)?;
     if !draining {

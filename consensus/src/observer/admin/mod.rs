@@ -35,7 +35,7 @@ use super::event::{AdminRequest, Caller};
 use super::groups::{self, ResetPlans};
 use super::health::{DiskHealth, RejoinBarrier};
 use super::nodes::Sessions;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// Dispatches administrative requests. It borrows the parts that the handlers need.
 pub struct AdminHandler<'a> {
@@ -47,25 +47,14 @@ pub struct AdminHandler<'a> {
 }
 
 impl AdminHandler<'_> {
-    pub fn handle<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        ticket: Ticket,
-        caller: Caller,
-        request: AdminRequest,
-    ) {
+    pub fn handle(&mut self, ctx: &mut Context<'_>, ticket: Ticket, caller: Caller, request: AdminRequest) {
         ctx.begin_admin(ticket, caller, describe(&request));
         if let Err(refusal) = self.dispatch(ctx, AdminCall { ticket, operation: OperationId::NONE }, request) {
             ctx.refuse_admin(ticket, refusal);
         }
     }
 
-    fn dispatch<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        call: AdminCall,
-        request: AdminRequest,
-    ) -> Result<(), Refusal> {
+    fn dispatch(&mut self, ctx: &mut Context<'_>, call: AdminCall, request: AdminRequest) -> Result<(), Refusal> {
         // A request's own operation ID takes precedence over that of an enclosing `Idempotent`.
         let call_with = |operation| if operation == OperationId::NONE { call } else { AdminCall { operation, ..call } };
         match request {
@@ -129,7 +118,7 @@ impl AdminHandler<'_> {
 }
 
 /// Whether the request is a retry of an operation that has been applied.
-fn is_duplicate<P: Policy>(ctx: &Context<'_, P>, operation: OperationId) -> bool {
+fn is_duplicate(ctx: &Context<'_>, operation: OperationId) -> bool {
     let applied = ctx.is_leading() && ctx.directory().has_applied_operation(operation);
-    applied && P::enforces(Rule::IdempotentAdminCalls)
+    applied && Rule::IdempotentAdminCalls.is_enforced()
 }

@@ -21,7 +21,7 @@ use crate::directory::{CommandKind, Directory, Lease, Partition, PartitionEviden
 use crate::observer::context::{AdminCall, Context, SharedState};
 use crate::observer::health::RejoinBarrier;
 use crate::observer::nodes::Sessions;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// Added to the permit epoch of a partition with too few reports. It exceeds any possible number of permits.
 const UNKNOWN_EPOCH_JUMP: u64 = 1 << 40;
@@ -45,7 +45,7 @@ fn refused(what: String, action: &str) -> Refusal {
 }
 
 /// Refuses to add to the directory while data nodes have cached a newer one.
-pub fn ensure_not_needed<P: Policy>(state: &SharedState<P>, sessions: &Sessions, subject: &str) -> Result<(), Refusal> {
+pub fn ensure_not_needed(state: &SharedState, sessions: &Sessions, subject: &str) -> Result<(), Refusal> {
     let ahead = sessions.nodes_with_newer_directory(state);
     if ahead.is_empty() {
         return Ok(());
@@ -55,8 +55,8 @@ pub fn ensure_not_needed<P: Policy>(state: &SharedState<P>, sessions: &Sessions,
     Err(Refusal::new(Reason::NeedsOperator, what, subject, "rebuild it first: docs/runbooks/observers-rebuild.md"))
 }
 
-pub fn plan<P: Policy>(
-    state: &SharedState<P>,
+pub fn plan(
+    state: &SharedState,
     now: BootTime,
     sessions: &Sessions,
     rejoin: &RejoinBarrier,
@@ -104,13 +104,13 @@ pub fn plan<P: Policy>(
          records, and any topic or membership change that reached no node."
             .to_owned(),
     );
-    let snapshot = sources.rebuild::<P>(own).encode();
+    let snapshot = sources.rebuild(own).encode();
     Ok(RebuildPlan { token: plan_token::issue(&basis, state.clock.read(now)), effect, snapshot, basis })
 }
 
 /// Proposes the rebuilt directory of a plan, with its audit record.
-pub fn execute<P: Policy>(
-    ctx: &mut Context<'_, P>,
+pub fn execute(
+    ctx: &mut Context<'_>,
     call: AdminCall,
     sessions: &Sessions,
     rejoin: &RejoinBarrier,
@@ -124,7 +124,7 @@ pub fn execute<P: Policy>(
 }
 
 /// How much longer a lease or permit of the lost observers may be valid (protocol L2, P1).
-fn old_grants_remaining<P: Policy>(state: &SharedState<P>, waited: Duration) -> Duration {
+fn old_grants_remaining(state: &SharedState, waited: Duration) -> Duration {
     let timing = &state.cfg.timing;
     let bound = (timing.lease + timing.permit_valid).saturating_sub(waited);
     state.view.reports().map(|report| report.lease_remaining).fold(bound, Duration::max)
@@ -199,8 +199,8 @@ impl<'a> Sources<'a> {
         self.view.reports().map(|report| report.group).filter(|group| self.newest.partition(*group).is_none()).collect()
     }
 
-    fn rebuild<P: Policy>(&self, own: &Directory) -> Directory {
-        if !P::enforces(Rule::RebuildRaisesCounters) {
+    fn rebuild(&self, own: &Directory) -> Directory {
+        if !Rule::RebuildRaisesCounters.is_enforced() {
             return self.newest.clone();
         }
         let max_group = self.view.reports().map(|report| report.group).max().unwrap_or(RaftGroupId::ZERO);

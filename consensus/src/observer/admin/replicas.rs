@@ -9,11 +9,10 @@ use crate::arbiter::{check_removable, DecisionInputs};
 use crate::directory::CommandKind;
 use crate::observer::context::{AdminCall, Context};
 use crate::observer::control::REQUESTED_BY_OPERATOR;
-use crate::policy::Policy;
 
 /// Replaces the replica on the node `from` by a new one on `to`, which may be the same node.
-pub fn replace<P: Policy>(
-    ctx: &mut Context<'_, P>,
+pub fn replace(
+    ctx: &mut Context<'_>,
     call: AdminCall,
     name: PartitionName<'_>,
     from: &str,
@@ -43,7 +42,7 @@ pub fn replace<P: Policy>(
 }
 
 /// Cancels a membership change whose new replica is still a learner.
-pub fn cancel_task<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, id: TaskId) -> Result<(), Refusal> {
+pub fn cancel_task(ctx: &mut Context<'_>, call: AdminCall, id: TaskId) -> Result<(), Refusal> {
     let subject = id.to_string();
     ctx.ensure_leading(&subject)?;
     let Some(task) = ctx.directory().task(id) else {

@@ -10,10 +10,9 @@ use super::lookup;
 use crate::balance::unavailable_node;
 use crate::directory::{CommandKind, ScalingCommand};
 use crate::observer::context::{AdminCall, Context, SharedState};
-use crate::policy::Policy;
 
 /// Checks that a task may begin, and returns the nodes that it removes. `remove` is empty for a rebalance.
-pub fn check<P: Policy>(state: &SharedState<P>, now: BootTime, remove: &[String]) -> Result<BTreeSet<NodeId>, Refusal> {
+pub fn check(state: &SharedState, now: BootTime, remove: &[String]) -> Result<BTreeSet<NodeId>, Refusal> {
     state.ensure_leading("the cluster")?;
     let directory = state.directory();
     let leaving = remove.iter().map(|name| lookup::node(directory, name)).collect::<Result<BTreeSet<_>, _>>()?;
@@ -26,19 +25,14 @@ pub fn check<P: Policy>(state: &SharedState<P>, now: BootTime, remove: &[String]
     Ok(leaving)
 }
 
-pub fn begin<P: Policy>(
-    ctx: &mut Context<'_, P>,
-    call: AdminCall,
-    remove: &[String],
-    planned_moves: u32,
-) -> Result<(), Refusal> {
+pub fn begin(ctx: &mut Context<'_>, call: AdminCall, remove: &[String], planned_moves: u32) -> Result<(), Refusal> {
     let leaving = check(ctx, ctx.now, remove)?;
     let subject = ctx.directory().scaling_subject(&leaving);
     ctx.describe_effect(call, format!("a task has begun; replicas to move: {planned_moves}"));
     ctx.propose_admin(call, CommandKind::Scaling(ScalingCommand::Begin { leaving, planned_moves }), &subject)
 }
 
-pub fn cancel<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, id: TaskId) -> Result<(), Refusal> {
+pub fn cancel(ctx: &mut Context<'_>, call: AdminCall, id: TaskId) -> Result<(), Refusal> {
     let subject = id.to_string();
     ctx.ensure_leading(&subject)?;
     if ctx.directory().scaling().running().is_none_or(|task| task.id != id) {

@@ -5,14 +5,8 @@ use quorate_proto::settings;
 
 use crate::directory::CommandKind;
 use crate::observer::context::{AdminCall, Context};
-use crate::policy::Policy;
 
-pub fn set<P: Policy>(
-    ctx: &mut Context<'_, P>,
-    call: AdminCall,
-    key: String,
-    value: Option<String>,
-) -> Result<(), Refusal> {
+pub fn set(ctx: &mut Context<'_>, call: AdminCall, key: String, value: Option<String>) -> Result<(), Refusal> {
     settings::check(&key, value.as_deref())?;
     let subject = format!("setting {key}");
     ctx.ensure_leading(&subject)?;

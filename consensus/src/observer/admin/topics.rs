@@ -20,7 +20,6 @@ use crate::observer::context::{AdminCall, Context, SharedState};
 use crate::observer::health::DiskHealth;
 use crate::observer::log::Pending;
 use crate::observer::nodes::Sessions;
-use crate::policy::Policy;
 
 /// The elapsed grace period of a deleted topic is logged at least this often.
 const PURGE_LOG_INTERVAL: Duration = Duration::from_secs(600);
@@ -59,8 +58,8 @@ fn not_tiered(name: &str) -> Refusal {
     )
 }
 
-pub fn create<P: Policy>(
-    ctx: &mut Context<'_, P>,
+pub fn create(
+    ctx: &mut Context<'_>,
     call: AdminCall,
     disk: &DiskHealth,
     sessions: &Sessions,
@@ -99,12 +98,7 @@ pub fn create<P: Policy>(
     ctx.propose_admin(call, command, &subject)
 }
 
-pub fn alter<P: Policy>(
-    ctx: &mut Context<'_, P>,
-    call: AdminCall,
-    name: &str,
-    change: RetentionChange,
-) -> Result<(), Refusal> {
+pub fn alter(ctx: &mut Context<'_>, call: AdminCall, name: &str, change: RetentionChange) -> Result<(), Refusal> {
     let topic = live_topic(ctx, name)?;
     let sets_local_limit = change.local_age.flatten().is_some() || change.local_bytes.flatten().is_some();
     if sets_local_limit && !change.apply_to(topic.retention).tiered {
@@ -121,7 +115,7 @@ pub fn alter<P: Policy>(
     ctx.propose_admin(call, CommandKind::Topic(command), &subject(name))
 }
 
-pub fn deletion_plan<P: Policy>(state: &SharedState<P>, now: BootTime, name: &str) -> Result<DeletionPlan, Refusal> {
+pub fn deletion_plan(state: &SharedState, now: BootTime, name: &str) -> Result<DeletionPlan, Refusal> {
     let topic = live_topic(state, name)?;
     let hours = state.cfg.timing.deleted_topic_retention.as_secs().div_ceil(3600);
     let records: u64 = topic.groups.iter().filter_map(|group| reported_records(state, *group)).sum();
@@ -138,7 +132,7 @@ pub fn deletion_plan<P: Policy>(state: &SharedState<P>, now: BootTime, name: &st
     Ok(DeletionPlan { token: plan_token::issue(&basis, state.clock.read(now)), effect, topic: topic.id, basis })
 }
 
-pub fn delete<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, name: &str, token: &str) -> Result<(), Refusal> {
+pub fn delete(ctx: &mut Context<'_>, call: AdminCall, name: &str, token: &str) -> Result<(), Refusal> {
     let (plan, subject) = (deletion_plan(ctx, ctx.now, name)?, subject(name));
     let hint = "the topic was re-created, or the plan expired";
     plan_token::verify(token, &plan.basis, ctx.cluster_time(), &subject, hint)?;
@@ -148,12 +142,7 @@ pub fn delete<P: Policy>(ctx: &mut Context<'_, P>, call: AdminCall, name: &str, 
     ctx.propose_admin(call, CommandKind::Topic(command), &subject)
 }
 
-pub fn restore<P: Policy>(
-    ctx: &mut Context<'_, P>,
-    call: AdminCall,
-    name: &str,
-    id: Option<TopicId>,
-) -> Result<(), Refusal> {
+pub fn restore(ctx: &mut Context<'_>, call: AdminCall, name: &str, id: Option<TopicId>) -> Result<(), Refusal> {
     let subject = subject(name);
     ctx.ensure_leading(&subject)?;
     let topic = ctx.directory().deleted_topic_by_name(name, id)?.id;
@@ -161,7 +150,7 @@ pub fn restore<P: Policy>(
 }
 
 /// Looks up a topic that is not deleted. Leader only.
-fn live_topic<'a, P: Policy>(state: &'a SharedState<P>, name: &str) -> Result<&'a Topic, Refusal> {
+fn live_topic<'a>(state: &'a SharedState, name: &str) -> Result<&'a Topic, Refusal> {
     let subject = subject(name);
     state.ensure_leading(&subject)?;
     state.directory().topic_by_name(name).ok_or_else(|| {
@@ -177,7 +166,7 @@ fn host_names<'a>(directory: &'a Directory, topic: &Topic) -> Vec<&'a str> {
 }
 
 /// The number of readable records in a partition, according to its leader's last report.
-fn reported_records<P: Policy>(state: &SharedState<P>, group: RaftGroupId) -> Option<u64> {
+fn reported_records(state: &SharedState, group: RaftGroupId) -> Option<u64> {
     let (node, lease) = state.directory().leader_of(group)?;
     let report = &state.view.report(state.directory(), group, lease.replica, node)?.report;
     Some(report.high_watermark.get().saturating_sub(report.low_watermark.get()))
@@ -249,7 +238,7 @@ impl PurgeTimers {
     }
 
     /// Logs the steps that are due.
-    pub fn on_round<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+    pub fn on_round(&mut self, ctx: &mut Context<'_>) {
         let deleted: Vec<(TopicId, Deletion)> =
             ctx.directory().deleted_topics().filter_map(|topic| Some((topic.id, topic.deleted?))).collect();
         let previous = std::mem::take(&mut self.unlogged_since);

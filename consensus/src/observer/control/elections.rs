@@ -10,7 +10,7 @@ use crate::arbiter::{Arbiter, DecisionInputs, Suspicion};
 use crate::directory::{Applied, CommandKind, Death, Directory, DirectoryCommand};
 use crate::observer::context::Context;
 use crate::observer::log::Pending;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// The elections of all partitions.
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ impl Elections {
     }
 
     /// Examines the partitions and proposes the permits that are due, in one command.
-    pub fn examine<P: Policy>(&mut self, ctx: &mut Context<'_, P>, groups: &[RaftGroupId]) {
+    pub fn examine(&mut self, ctx: &mut Context<'_>, groups: &[RaftGroupId]) {
         let inputs = ctx.inputs();
         let partitions = groups.iter().filter_map(|group| inputs.directory.partition(*group));
         let permits: Vec<Permit> =
@@ -59,24 +59,19 @@ impl Elections {
 
     /// Proposes a death together with the permits for all partitions that the process led (P1). Returns whether the
     /// command was appended.
-    pub fn propose_death<P: Policy>(&mut self, ctx: &mut Context<'_, P>, death: Death) -> bool {
+    pub fn propose_death(&mut self, ctx: &mut Context<'_>, death: Death) -> bool {
         let affected = self.arbiter.examine_death(&ctx.inputs(), death.node, death.incarnation);
         let permits = affected.into_iter().filter_map(|(_, permit)| permit).collect();
         self.propose_permits(ctx, Some(death), permits)
     }
 
     /// Returns whether the command was appended.
-    pub fn propose_permits<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        death: Option<Death>,
-        permits: Vec<Permit>,
-    ) -> bool {
+    pub fn propose_permits(&mut self, ctx: &mut Context<'_>, death: Option<Death>, permits: Vec<Permit>) -> bool {
         let groups: Vec<RaftGroupId> = permits.iter().map(|permit| permit.group).collect();
         let process = death.as_ref().map(|death| (death.node, death.incarnation));
         let pending = Pending::Permits { groups: groups.clone(), death: process };
         let kind = CommandKind::IssuePermits { death, permits };
-        if !P::enforces(Rule::CommittedPermit) {
+        if !Rule::CommittedPermit.is_enforced() {
             send_uncommitted(ctx, &kind);
         }
         let appended = ctx.propose(kind, pending);
@@ -115,9 +110,9 @@ impl Elections {
     }
 
     /// Proposes the release of a term, as reported by its leader on `node` (protocol H1, F3).
-    pub fn on_release<P: Policy>(
+    pub fn on_release(
         &mut self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         node: NodeId,
         (group, replica, term): (RaftGroupId, ReplicaId, Term),
         for_fence: bool,
@@ -139,7 +134,7 @@ impl Elections {
 }
 
 /// Sends applied permits to the nodes of *all* replicas of each partition (P1).
-pub fn send_permits<P: Policy>(ctx: &mut Context<'_, P>, permits: &[Permit]) {
+pub fn send_permits(ctx: &mut Context<'_>, permits: &[Permit]) {
     let mut by_session: BTreeMap<Ticket, Vec<Permit>> = BTreeMap::new();
     for permit in permits {
         let Some(partition) = ctx.directory().partition(permit.group) else { continue };
@@ -156,11 +151,11 @@ pub fn send_permits<P: Policy>(ctx: &mut Context<'_, P>, permits: &[Permit]) {
 }
 
 /// Mutant only: sends permits, with the basis that they would get, before they are committed.
-fn send_uncommitted<P: Policy>(ctx: &mut Context<'_, P>, kind: &CommandKind) {
+fn send_uncommitted(ctx: &mut Context<'_>, kind: &CommandKind) {
     let mut ahead = ctx.directory().clone();
     let (index, term) = ahead.applied();
     let command = DirectoryCommand { at: LogTime::ZERO, call: None, operation: OperationId::NONE, kind: kind.clone() };
-    if let Ok(Applied::Permits { issued, .. }) = ahead.apply_as::<P>(index.next(), term, command).result {
+    if let Ok(Applied::Permits { issued, .. }) = ahead.apply(index.next(), term, command).result {
         send_permits(ctx, &issued);
     }
 }

@@ -20,7 +20,6 @@ use crate::arbiter::{automatic_handoff, plan_handoff, Arbiter, Cause, DecisionIn
 use crate::directory::{CommandKind, Directory, Lease, Node, Partition};
 use crate::observer::context::{AdminCall, Context};
 use crate::observer::outages::Failovers;
-use crate::policy::Policy;
 
 /// The old leader's own timeout (1 s) plus one election.
 pub const HANDOFF_TIMEOUT: Duration = Duration::from_millis(1_300);
@@ -132,7 +131,7 @@ impl Handoffs {
     }
 
     /// Moves the leaders that are on a draining or unhealthy node, or pinned elsewhere. Leader only.
-    pub fn begin_automatic<P: Policy>(&mut self, ctx: &mut Context<'_, P>, elections: &mut Elections) {
+    pub fn begin_automatic(&mut self, ctx: &mut Context<'_>, elections: &mut Elections) {
         let free_slots = MAX_CONCURRENT.saturating_sub(self.running.len());
         let inputs = ctx.inputs();
         let partitions = inputs.directory.partitions().values();
@@ -151,9 +150,9 @@ impl Handoffs {
     }
 
     /// Moves the partition's leader to the first of `nodes` that can take it.
-    pub fn begin_to_any<P: Policy>(
+    pub fn begin_to_any(
         &mut self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         elections: &mut Elections,
         group: RaftGroupId,
         nodes: &[NodeId],
@@ -170,9 +169,9 @@ impl Handoffs {
     }
 
     /// Proposes planned permits, each with its target node, in one command.
-    pub fn begin<P: Policy>(
+    pub fn begin(
         &mut self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         elections: &mut Elections,
         targets: Vec<(Permit, NodeId)>,
         request: Option<HandoffRequest>,
@@ -197,9 +196,9 @@ impl Handoffs {
     }
 
     /// Ends the partition's handoff when a new leader gets its lease.
-    pub fn on_lease_granted<P: Policy>(
+    pub fn on_lease_granted(
         &mut self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         elections: &mut Elections,
         failovers: &mut Failovers,
         group: RaftGroupId,
@@ -217,12 +216,7 @@ impl Handoffs {
     }
 
     /// Fails the handoffs that can no longer succeed.
-    pub fn expire<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        elections: &mut Elections,
-        failovers: &mut Failovers,
-    ) {
+    pub fn expire(&mut self, ctx: &mut Context<'_>, elections: &mut Elections, failovers: &mut Failovers) {
         let inputs = ctx.inputs();
         let expired: Vec<RaftGroupId> =
             self.running.keys().copied().filter(|group| !self.is_on_track(&inputs, *group)).collect();
@@ -231,7 +225,7 @@ impl Handoffs {
         }
     }
 
-    fn succeed<P: Policy>(&mut self, ctx: &mut Context<'_, P>, group: RaftGroupId) {
+    fn succeed(&mut self, ctx: &mut Context<'_>, group: RaftGroupId) {
         let Some(handoff) = self.running.remove(&group) else { return };
         self.failures.remove(&group);
         let Some(HandoffRequest { call, pin }) = handoff.request else { return };
@@ -245,9 +239,9 @@ impl Handoffs {
         }
     }
 
-    fn fail<P: Policy>(
+    fn fail(
         &mut self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         elections: &mut Elections,
         failovers: &mut Failovers,
         group: RaftGroupId,
@@ -271,7 +265,7 @@ impl Handoffs {
     }
 
     /// Reports the outcome of the requested handoffs as unknown.
-    pub fn on_leadership_lost<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+    pub fn on_leadership_lost(&mut self, ctx: &mut Context<'_>) {
         for (group, handoff) in std::mem::take(&mut self.running) {
             if let Some(request) = handoff.request {
                 let refusal = ctx.not_leader(&ctx.directory().label(group)).with_unknown_outcome();

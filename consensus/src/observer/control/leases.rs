@@ -18,7 +18,7 @@ use crate::lease::{LeaseDecision, LeaseRequester};
 use crate::observer::context::Context;
 use crate::observer::log::Pending;
 use crate::observer::nodes::Sessions;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// A follower that becomes leader within this time after a request still serves it. The holder would retry only after
 /// `lease_retry`.
@@ -36,19 +36,14 @@ struct Requester {
 }
 
 impl Requester {
-    fn judge<P: Policy>(self, ctx: &Context<'_, P>, arbiter: &Arbiter, item: &LeaseItem) -> LeaseDecision {
+    fn judge(self, ctx: &Context<'_>, arbiter: &Arbiter, item: &LeaseItem) -> LeaseDecision {
         let Self { node, incarnation, write_proof, .. } = self;
         let requester =
             LeaseRequester { node, incarnation, write_proof, permit_pending: arbiter.is_pending(item.group) };
         ctx.lease_table.decide(ctx.directory(), requester, item, ctx.now)
     }
 
-    fn answer<P: Policy>(
-        self,
-        ctx: &mut Context<'_, P>,
-        sessions: &Sessions,
-        results: Vec<(RaftGroupId, Term, LeaseVerdict)>,
-    ) {
+    fn answer(self, ctx: &mut Context<'_>, sessions: &Sessions, results: Vec<(RaftGroupId, Term, LeaseVerdict)>) {
         if sessions.is_open(self.session) {
             let answer = LeaseResponse {
                 sent: self.sent,
@@ -83,9 +78,9 @@ pub struct Leases {
 }
 
 impl Leases {
-    pub fn on_request<P: Policy>(
+    pub fn on_request(
         &mut self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         sessions: &Sessions,
         arbiter: &Arbiter,
         session: Ticket,
@@ -113,18 +108,12 @@ impl Leases {
         // A read ID is never reused (protocol R1): this process counts it, and the replica adds the incarnation.
         self.last_read_id += 1;
         let read = Ticket(self.last_read_id);
-        let read_index = (!P::enforces(Rule::RenewalConfirmed)).then_some(LogIndex::ZERO);
+        let read_index = (!Rule::RenewalConfirmed.is_enforced()).then_some(LogIndex::ZERO);
         self.renewals.insert(read, Renewal { requester, items, read_index });
         ctx.with_replica(|replica, fx| replica.read_index(now, read, fx));
     }
 
-    fn propose_grant<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        requester: Requester,
-        group: RaftGroupId,
-        lease: Lease,
-    ) {
+    fn propose_grant(&mut self, ctx: &mut Context<'_>, requester: Requester, group: RaftGroupId, lease: Lease) {
         let key = (group, lease.term);
         if let Some(waiting) = self.grants.get_mut(&key) {
             waiting.push(requester);
@@ -134,9 +123,9 @@ impl Leases {
     }
 
     /// Answers the requests that waited for a grant, now that it is applied.
-    pub fn answer_grant<P: Policy>(
+    pub fn answer_grant(
         &mut self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         sessions: &Sessions,
         (group, term): (RaftGroupId, Term),
         verdict: LeaseVerdict,
@@ -156,7 +145,7 @@ impl Leases {
     }
 
     /// Answers the renewals whose read index is confirmed and applied.
-    pub fn answer_renewals<P: Policy>(&mut self, ctx: &mut Context<'_, P>, sessions: &Sessions, arbiter: &Arbiter) {
+    pub fn answer_renewals(&mut self, ctx: &mut Context<'_>, sessions: &Sessions, arbiter: &Arbiter) {
         if self.renewals.is_empty() || !ctx.is_leading() {
             return;
         }
@@ -183,12 +172,7 @@ impl Leases {
     }
 
     /// Serves the requests that arrived shortly before this observer became leader.
-    pub fn replay_early_requests<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        sessions: &Sessions,
-        arbiter: &Arbiter,
-    ) {
+    pub fn replay_early_requests(&mut self, ctx: &mut Context<'_>, sessions: &Sessions, arbiter: &Arbiter) {
         for (session, arrived, request) in std::mem::take(&mut self.early_requests) {
             if ctx.now.since(arrived) <= EARLY_REQUEST_MAX_AGE {
                 self.on_request(ctx, sessions, arbiter, session, request);

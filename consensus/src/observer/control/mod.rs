@@ -37,7 +37,6 @@ use crate::arbiter::{Arbiter, DecisionInputs};
 use crate::balance::Layout;
 use crate::directory::{Applied, CommandKind, Death};
 use crate::effect::ReadId;
-use crate::policy::Policy;
 
 /// Keeps every partition led and fully replicated.
 #[derive(Debug, Default)]
@@ -73,7 +72,7 @@ impl Controller {
 
     // Leadership and rounds.
 
-    pub fn on_leadership_gained<P: Policy>(&mut self, ctx: &mut Context<'_, P>, sessions: &Sessions) {
+    pub fn on_leadership_gained(&mut self, ctx: &mut Context<'_>, sessions: &Sessions) {
         self.elections = Elections::default();
         self.handoffs = Handoffs::default();
         self.repairs = Repairs::default();
@@ -83,14 +82,14 @@ impl Controller {
         self.leases.replay_early_requests(ctx, sessions, self.elections.arbiter());
     }
 
-    pub fn on_leadership_lost<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+    pub fn on_leadership_lost(&mut self, ctx: &mut Context<'_>) {
         self.failovers.on_leadership_lost();
         self.leases.on_leadership_lost();
         self.handoffs.on_leadership_lost(ctx);
     }
 
     /// The periodic check of the partitions (protocol S3).
-    pub fn on_round<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+    pub fn on_round(&mut self, ctx: &mut Context<'_>) {
         self.handoffs.expire(ctx, &mut self.elections, &mut self.failovers);
         let full_scan = self.scan.next_is_full(&ctx.inputs());
         let unsettled = |group: &RaftGroupId| {
@@ -108,7 +107,7 @@ impl Controller {
     }
 
     /// Proposes the permits that are due. A handoff in progress is left alone until it times out (protocol H2).
-    fn examine<P: Policy>(&mut self, ctx: &mut Context<'_, P>, mut groups: Vec<RaftGroupId>) {
+    fn examine(&mut self, ctx: &mut Context<'_>, mut groups: Vec<RaftGroupId>) {
         let inputs = ctx.inputs();
         groups.retain(|group| !self.handoffs.is_on_track(&inputs, *group));
         self.elections.examine(ctx, &groups);
@@ -116,13 +115,7 @@ impl Controller {
 
     // Messages from data nodes and other observers.
 
-    pub fn on_heartbeat<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        session: Ticket,
-        node: NodeId,
-        heartbeat: Heartbeat,
-    ) {
+    pub fn on_heartbeat(&mut self, ctx: &mut Context<'_>, session: Ticket, node: NodeId, heartbeat: Heartbeat) {
         let (now, seq, sent, draining) = (ctx.now, heartbeat.seq, heartbeat.sent, heartbeat.draining);
         let mut reported: Vec<RaftGroupId> =
             if ctx.is_leading() { heartbeat.reports.iter().map(|report| report.group).collect() } else { Vec::new() };
@@ -144,7 +137,7 @@ impl Controller {
     }
 
     /// Merges another observer's gossip into the view, and examines all partitions if the set of suspects changes.
-    pub fn on_gossip<P: Policy>(&mut self, ctx: &mut Context<'_, P>, gossip: LastHeard) {
+    pub fn on_gossip(&mut self, ctx: &mut Context<'_>, gossip: LastHeard) {
         let now = ctx.now;
         let before = ctx.view.suspects(ctx.directory(), now);
         ctx.view_mut().on_gossip(gossip, now);
@@ -154,13 +147,13 @@ impl Controller {
         }
     }
 
-    pub fn on_node_disconnected<P: Policy>(&mut self, ctx: &Context<'_, P>, node: NodeId) {
+    pub fn on_node_disconnected(&mut self, ctx: &Context<'_>, node: NodeId) {
         if ctx.is_leading() {
             self.elections.mark_changed(&ctx.directory().groups_on(node));
         }
     }
 
-    pub fn on_permit_request<P: Policy>(&mut self, ctx: &mut Context<'_, P>, group: RaftGroupId) {
+    pub fn on_permit_request(&mut self, ctx: &mut Context<'_>, group: RaftGroupId) {
         if ctx.is_leading() {
             self.elections.mark_changed(&[group]);
             self.examine(ctx, vec![group]);
@@ -168,9 +161,9 @@ impl Controller {
     }
 
     /// See [`Elections::on_release`].
-    pub fn on_release<P: Policy>(
+    pub fn on_release(
         &mut self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         node: NodeId,
         leadership: (RaftGroupId, ReplicaId, Term),
         for_fence: bool,
@@ -179,25 +172,20 @@ impl Controller {
     }
 
     /// See [`Elections::propose_death`].
-    pub fn on_exit<P: Policy>(&mut self, ctx: &mut Context<'_, P>, death: Death) -> bool {
+    pub fn on_exit(&mut self, ctx: &mut Context<'_>, death: Death) -> bool {
         self.elections.propose_death(ctx, death)
     }
 
     /// Begins a handoff that an operator has requested.
-    pub fn begin_handoff<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        (permit, to): (Permit, NodeId),
-        request: HandoffRequest,
-    ) {
+    pub fn begin_handoff(&mut self, ctx: &mut Context<'_>, (permit, to): (Permit, NodeId), request: HandoffRequest) {
         self.handoffs.begin(ctx, &mut self.elections, vec![(permit, to)], Some(request));
     }
 
     // Leases.
 
-    pub fn on_lease_request<P: Policy>(
+    pub fn on_lease_request(
         &mut self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         sessions: &Sessions,
         session: Ticket,
         request: LeaseRequest,
@@ -210,7 +198,7 @@ impl Controller {
         self.leases.on_read_index(read, index);
     }
 
-    pub fn answer_renewals<P: Policy>(&mut self, ctx: &mut Context<'_, P>, sessions: &Sessions) {
+    pub fn answer_renewals(&mut self, ctx: &mut Context<'_>, sessions: &Sessions) {
         self.leases.answer_renewals(ctx, sessions, self.elections.arbiter());
     }
 
@@ -221,13 +209,7 @@ impl Controller {
     // Applied commands.
 
     /// Reacts to a command that was applied successfully. Leader only.
-    pub fn on_applied<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        sessions: &Sessions,
-        subject: Subject,
-        applied: &Applied,
-    ) {
+    pub fn on_applied(&mut self, ctx: &mut Context<'_>, sessions: &Sessions, subject: Subject, applied: &Applied) {
         match (subject, applied) {
             (Subject::Lease { group, term, .. }, Applied::LeaseGranted(lease)) => {
                 ctx.extend_lease(group);
@@ -262,7 +244,7 @@ impl Controller {
         }
     }
 
-    fn on_permits_applied<P: Policy>(&mut self, ctx: &mut Context<'_, P>, died: Option<NodeId>, issued: &[Permit]) {
+    fn on_permits_applied(&mut self, ctx: &mut Context<'_>, died: Option<NodeId>, issued: &[Permit]) {
         if let Some(node) = died {
             self.record_death(ctx, node);
         }
@@ -279,7 +261,7 @@ impl Controller {
         }
     }
 
-    fn on_death_applied<P: Policy>(&mut self, ctx: &mut Context<'_, P>, node: NodeId) {
+    fn on_death_applied(&mut self, ctx: &mut Context<'_>, node: NodeId) {
         let groups = self.elections.on_death_applied(&ctx.inputs(), node);
         self.examine(ctx, groups);
         self.record_death(ctx, node);
@@ -298,7 +280,7 @@ impl Controller {
     // Outage records.
 
     /// Follows failovers in the log. Runs on every observer, because the leader may die before it has recorded one.
-    pub fn track_failovers<P: Policy>(&mut self, ctx: &Context<'_, P>, command: &AppliedCommand) {
+    pub fn track_failovers(&mut self, ctx: &Context<'_>, command: &AppliedCommand) {
         match (command.subject, &command.result) {
             (Subject::Failover { group, new_term }, _) => self.failovers.on_recorded(group, new_term),
             (Subject::Lease { group, previous: Some(previous), .. }, Ok(Applied::LeaseGranted(lease)))
@@ -311,7 +293,7 @@ impl Controller {
     }
 
     /// Notes the time of the node's death in the failovers of the partitions that it led.
-    fn record_death<P: Policy>(&mut self, ctx: &Context<'_, P>, node: NodeId) {
+    fn record_death(&mut self, ctx: &Context<'_>, node: NodeId) {
         for group in ctx.directory().groups_on(node) {
             let suspicion =
                 self.arbiter().suspicion(group).filter(|s| s.old_leader.is_some_and(|was| was.node == node));
@@ -321,7 +303,7 @@ impl Controller {
         }
     }
 
-    pub fn on_election_timings<P: Policy>(&mut self, ctx: &mut Context<'_, P>, timings: FailoverTimings) {
+    pub fn on_election_timings(&mut self, ctx: &mut Context<'_>, timings: FailoverTimings) {
         self.failovers.on_election_timings(timings);
         self.record_outages(ctx);
     }
@@ -331,7 +313,7 @@ impl Controller {
     }
 
     /// Proposes the records of the failovers and stalls that have ended.
-    pub fn record_outages<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+    pub fn record_outages(&mut self, ctx: &mut Context<'_>) {
         if !ctx.is_leading() {
             return;
         }

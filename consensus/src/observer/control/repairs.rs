@@ -21,7 +21,6 @@ use crate::arbiter::{
 use crate::directory::{CommandKind, Partition};
 use crate::observer::context::Context;
 use crate::observer::log::Pending;
-use crate::policy::Policy;
 
 /// No repair begins while this many changes are in progress. They share disks and network with publishing (M2).
 const MAX_CONCURRENT: usize = 8;
@@ -47,12 +46,7 @@ pub struct Repairs {
 
 impl Repairs {
     /// Checks the members of every partition, and proposes the steps that are due.
-    pub fn on_full_scan<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        handoffs: &mut Handoffs,
-        elections: &mut Elections,
-    ) {
+    pub fn on_full_scan(&mut self, ctx: &mut Context<'_>, handoffs: &mut Handoffs, elections: &mut Elections) {
         let groups: Vec<RaftGroupId> = ctx.directory().partitions().keys().copied().collect();
         let running = ctx.directory().partitions().values().filter(|p| p.change.is_some()).count();
         // The moves of a rebalance have their own limit, and must not delay repairs.
@@ -88,7 +82,7 @@ impl Repairs {
         }
     }
 
-    fn propose<P: Policy>(&mut self, ctx: &mut Context<'_, P>, group: RaftGroupId, command: CommandKind) {
+    fn propose(&mut self, ctx: &mut Context<'_>, group: RaftGroupId, command: CommandKind) {
         if ctx.propose(command, Pending::MembershipChange(group)) {
             self.proposed.insert(group);
         }

@@ -28,7 +28,6 @@ use crate::arbiter::ClusterView;
 use crate::balance::Layout;
 use crate::directory::Directory;
 use crate::effect::RecoveredLog;
-use crate::policy::{Policy, Production};
 use crate::timing::Timing;
 use crate::why::{Explanation, ObserverFacts, Remark};
 
@@ -36,8 +35,8 @@ use crate::why::{Explanation, ObserverFacts, Remark};
 ///
 /// The shell reads `now` after it takes an event from the queue (protocol V2), and executes the effects in order.
 #[derive(Debug)]
-pub struct ObserverCore<P: Policy = Production> {
-    state: SharedState<P>,
+pub struct ObserverCore {
+    state: SharedState,
     sessions: Sessions,
     registrar: Registrar,
     exit_notices: ExitNotices,
@@ -52,7 +51,7 @@ pub struct ObserverCore<P: Policy = Production> {
     next_round: BootTime,
 }
 
-impl<P: Policy> ObserverCore<P> {
+impl ObserverCore {
     /// Recovers an observer from its disk. `restored` is the directory's log (`None` on an empty disk). `snapshot` is
     /// the newest `DirectoryState` file whose index lies within that log, if there is one.
     ///
@@ -277,7 +276,7 @@ impl<P: Policy> ObserverCore<P> {
         self.groups.plans().executed(self.directory(), request)
     }
 
-    fn explainer(&self, now: BootTime) -> Explainer<'_, P> {
+    fn explainer(&self, now: BootTime) -> Explainer<'_> {
         Explainer {
             state: &self.state,
             inputs: self.state.inputs_at(now),

@@ -18,11 +18,10 @@ use crate::observer::effect::ObserverEffect;
 use crate::observer::event::ObserverEvent;
 use crate::observer::log::{AppliedCommand, LeadershipChange, Pending};
 use crate::observer::nodes::Rejection;
-use crate::policy::Policy;
 
 type Effects = Vec<ObserverEffect>;
 
-impl<P: Policy> ObserverCore<P> {
+impl ObserverCore {
     /// Handles one event and appends the resulting effects to `out`.
     pub fn handle(&mut self, now: BootTime, event: ObserverEvent, out: &mut Effects) {
         if self.state.log.is_stopped() {

@@ -20,7 +20,6 @@ use crate::directory::{CommandKind, Directory, GroupChange, GroupCommand, Topic}
 use crate::observer::admin::plan_token;
 use crate::observer::context::{AdminCall, Context, SharedState};
 use crate::observer::nodes::Sessions;
-use crate::policy::Policy;
 
 /// The number of plans retained. The oldest is evicted first.
 const MAX_PLANS: usize = 256;
@@ -48,9 +47,9 @@ pub struct ResetPlans(VecDeque<Plan>);
 
 impl ResetPlans {
     /// Validates a reset, and stores it as a plan.
-    pub fn preview<P: Policy>(
+    pub fn preview(
         &mut self,
-        state: &SharedState<P>,
+        state: &SharedState,
         now: BootTime,
         nodes: &Sessions,
         request: &ResetGroupRequest,
@@ -74,9 +73,9 @@ impl ResetPlans {
     }
 
     /// Proposes the reset that the request's token names.
-    pub fn execute<P: Policy>(
+    pub fn execute(
         &self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         call: AdminCall,
         nodes: &Sessions,
         request: &ResetGroupRequest,
@@ -190,12 +189,7 @@ fn out_of_range(offset: Option<u64>, partition: &PartitionReset) -> Option<Strin
 }
 
 /// Proposes the deletion of a group.
-pub fn delete<P: Policy>(
-    ctx: &mut Context<'_, P>,
-    call: AdminCall,
-    nodes: &Sessions,
-    group: &str,
-) -> Result<(), Refusal> {
+pub fn delete(ctx: &mut Context<'_>, call: AdminCall, nodes: &Sessions, group: &str) -> Result<(), Refusal> {
     ensure_serving(ctx, nodes)?;
     let group: GroupName = group.parse()?;
     ctx.directory().consumer_groups().check_deletion(&group)?;

@@ -14,11 +14,10 @@ use super::GroupCoordinator;
 use crate::directory::{ConsumerGroup, Directory, Member, Subscription, Topic};
 use crate::observer::context::SharedState;
 use crate::observer::nodes::Sessions;
-use crate::policy::Policy;
 
 impl GroupCoordinator {
     /// Lists all groups.
-    pub fn list<P: Policy>(&self, state: &SharedState<P>, nodes: &Sessions) -> Result<v1::ListGroupsResponse, Refusal> {
+    pub fn list(&self, state: &SharedState, nodes: &Sessions) -> Result<v1::ListGroupsResponse, Refusal> {
         ensure_serving(state, nodes)?;
         let directory = state.directory();
         let summary = |(name, group): (&GroupName, &ConsumerGroup)| {
@@ -42,9 +41,9 @@ impl GroupCoordinator {
     }
 
     /// Describes one group. Its members and topics are ordered by name.
-    pub fn describe<P: Policy>(
+    pub fn describe(
         &self,
-        state: &SharedState<P>,
+        state: &SharedState,
         now: BootTime,
         nodes: &Sessions,
         name: &str,

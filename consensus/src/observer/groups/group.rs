@@ -15,7 +15,6 @@ use crate::directory::{CommandKind, ConsumerGroup, GroupChange, GroupCommand, Me
 use crate::observer::context::Context;
 use crate::observer::effect::ObserverEffect;
 use crate::observer::log::Pending;
-use crate::policy::Policy;
 
 /// The maximum number of joins in one command.
 const MAX_JOINS_PER_UPDATE: usize = 256;
@@ -72,9 +71,9 @@ impl GroupSessions {
     }
 
     /// Records and answers a heartbeat. Returns whether the group must be reconciled.
-    pub fn on_heartbeat<P: Policy>(
+    pub fn on_heartbeat(
         &mut self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         now: BootTime,
         member: MemberId,
         heartbeat: v1::MemberHeartbeat,
@@ -95,7 +94,7 @@ impl GroupSessions {
     }
 
     /// Tells the members what the directory says, and proposes what it lacks.
-    pub fn reconcile<P: Policy>(&mut self, ctx: &mut Context<'_, P>, now: BootTime, streams: &mut Streams) {
+    pub fn reconcile(&mut self, ctx: &mut Context<'_>, now: BootTime, streams: &mut Streams) {
         self.read_directory(ctx, now);
         let mut sessions = std::mem::take(&mut self.sessions);
         sessions.retain(|id, session| self.update_session(ctx, now, streams, *id, session));
@@ -106,7 +105,7 @@ impl GroupSessions {
     }
 
     /// Reads the grants if the group has changed, and starts sessions for the members that an earlier leader admitted.
-    fn read_directory<P: Policy>(&mut self, ctx: &Context<'_, P>, now: BootTime) {
+    fn read_directory(&mut self, ctx: &Context<'_>, now: BootTime) {
         let none = ConsumerGroup::default();
         let group = ctx.directory().consumer_groups().get(&self.name).unwrap_or(&none);
         if group.epoch == self.epoch {
@@ -119,9 +118,9 @@ impl GroupSessions {
     }
 
     /// Brings one session up to date with the directory. Returns `false` if the session has ended.
-    fn update_session<P: Policy>(
+    fn update_session(
         &self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         now: BootTime,
         streams: &mut Streams,
         id: MemberId,
@@ -158,7 +157,7 @@ impl GroupSessions {
         true
     }
 
-    fn propose_update<P: Policy>(&mut self, ctx: &mut Context<'_, P>, now: BootTime, streams: &mut Streams) {
+    fn propose_update(&mut self, ctx: &mut Context<'_>, now: BootTime, streams: &mut Streams) {
         let (mut update, mut phases, mut timeouts) = (MemberUpdate::default(), Vec::new(), Vec::new());
         for (id, session) in &mut self.sessions {
             if session.phase == Phase::Waiting {
@@ -172,7 +171,7 @@ impl GroupSessions {
                 }
                 update.join.push((*id, session.member.clone()));
                 phases.push((*id, Phase::Joining));
-            } else if let Some(cause) = session.removal_cause::<P>(now) {
+            } else if let Some(cause) = session.removal_cause(now) {
                 update.remove.push(*id);
                 phases.push((*id, Phase::Leaving(cause)));
             } else {
@@ -199,7 +198,7 @@ impl GroupSessions {
         }
     }
 
-    fn report<P: Policy>(&self, ctx: &mut Context<'_, P>, session: &Session, kind: GroupEventKind) {
+    fn report(&self, ctx: &mut Context<'_>, session: &Session, kind: GroupEventKind) {
         let (group, member) = (self.name.clone(), session.member.name.clone());
         ctx.emit(ObserverEffect::GroupEvent(GroupEvent { group, member, kind }));
     }
@@ -221,7 +220,7 @@ fn grants_of(grants: &BTreeMap<MemberId, Vec<(v1::Grant, Ownership)>>, member: M
     grants.get(&member).map_or(&[], Vec::as_slice)
 }
 
-fn push_assignment<P: Policy>(ctx: &mut Context<'_, P>, session: &mut Session, epoch: GroupEpoch, grants: &Grants) {
+fn push_assignment(ctx: &mut Context<'_>, session: &mut Session, epoch: GroupEpoch, grants: &Grants) {
     if let Some((stream, assignment)) = session.take_assignment(epoch, grants) {
         respond(ctx, stream, v1::join_response::Kind::Assignment(assignment));
     }

@@ -31,7 +31,6 @@ use self::request::ensure_serving;
 use super::context::Context;
 use super::effect::ObserverEffect;
 use super::nodes::Sessions;
-use crate::policy::Policy;
 
 /// The maximum number of open streams. A member briefly has two while it replaces one.
 const MAX_STREAMS: usize = 2 * MEMBERS_MAX;
@@ -95,14 +94,14 @@ struct Streams {
 
 impl Streams {
     /// Sends the last message of a stream, and forgets the stream.
-    fn end<P: Policy>(&mut self, ctx: &mut Context<'_, P>, stream: Ticket, refusal: Refusal) {
+    fn end(&mut self, ctx: &mut Context<'_>, stream: Ticket, refusal: Refusal) {
         self.unidentified.remove(&stream);
         self.members.remove(&stream);
         respond(ctx, stream, v1::join_response::Kind::Error(refusal.into()));
     }
 }
 
-fn respond<P: Policy>(ctx: &mut Context<'_, P>, stream: Ticket, kind: v1::join_response::Kind) {
+fn respond(ctx: &mut Context<'_>, stream: Ticket, kind: v1::join_response::Kind) {
     ctx.emit(ObserverEffect::Member { stream, response: Box::new(v1::JoinResponse { kind: Some(kind) }) });
 }
 
@@ -125,13 +124,7 @@ impl GroupCoordinator {
         &mut self.plans
     }
 
-    pub fn on_stream_opened<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        nodes: &Sessions,
-        stream: Ticket,
-        principal: &str,
-    ) {
+    pub fn on_stream_opened(&mut self, ctx: &mut Context<'_>, nodes: &Sessions, stream: Ticket, principal: &str) {
         let refusal = match ensure_serving(ctx, nodes) {
             Ok(()) if self.streams.unidentified.len() + self.streams.members.len() < MAX_STREAMS => {
                 self.streams.unidentified.insert(stream, (request::principal(principal), self.clock.advance(ctx.now)));
@@ -145,7 +138,7 @@ impl GroupCoordinator {
         self.streams.end(ctx, stream, refusal);
     }
 
-    pub fn on_heartbeat<P: Policy>(&mut self, ctx: &mut Context<'_, P>, stream: Ticket, mut beat: v1::MemberHeartbeat) {
+    pub fn on_heartbeat(&mut self, ctx: &mut Context<'_>, stream: Ticket, mut beat: v1::MemberHeartbeat) {
         if let Some((principal, _)) = self.streams.unidentified.remove(&stream) {
             if let Err(refusal) = self.identify(ctx, stream, beat.identity.take(), principal) {
                 return self.streams.end(ctx, stream, refusal);
@@ -159,9 +152,9 @@ impl GroupCoordinator {
     }
 
     /// Makes `stream` the current stream of the member that it names.
-    fn identify<P: Policy>(
+    fn identify(
         &mut self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         stream: Ticket,
         identity: Option<v1::MemberIdentity>,
         principal: String,
@@ -180,7 +173,7 @@ impl GroupCoordinator {
     /// caused the close by a pause of its own. In those cases the member has until its session timeout to return.
     ///
     /// A member that has left gets its last response once its removal is applied, so it can wait for that.
-    pub fn on_stream_closed<P: Policy>(&mut self, ctx: &mut Context<'_, P>, stream: Ticket, timed_out: bool) {
+    pub fn on_stream_closed(&mut self, ctx: &mut Context<'_>, stream: Ticket, timed_out: bool) {
         let closed = || busy("the stream was closed".to_owned());
         if self.streams.unidentified.contains_key(&stream) {
             return self.streams.end(ctx, stream, closed());
@@ -196,7 +189,7 @@ impl GroupCoordinator {
 
     /// Checks all timeouts, and retries what could not be proposed. The first round of a new leader starts a fresh
     /// session for every member in the directory.
-    pub fn on_round<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+    pub fn on_round(&mut self, ctx: &mut Context<'_>) {
         let now = self.clock.advance(ctx.now);
         let silent = self.streams.unidentified.iter().filter(|(_, (_, opened))| now.since(*opened) >= SESSION_TIMEOUT);
         for stream in silent.map(|(stream, _)| *stream).collect::<Vec<_>>() {
@@ -210,7 +203,7 @@ impl GroupCoordinator {
     }
 
     /// Handles this observer's update of a group's members, once it has been applied.
-    pub fn on_proposal_settled<P: Policy>(&mut self, ctx: &mut Context<'_, P>, name: &GroupName) {
+    pub fn on_proposal_settled(&mut self, ctx: &mut Context<'_>, name: &GroupName) {
         if let Some(group) = self.groups.get_mut(name) {
             group.on_proposal_settled();
         }
@@ -218,7 +211,7 @@ impl GroupCoordinator {
     }
 
     /// Sends the members to the next leader. None of them is removed.
-    pub fn on_leadership_lost<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+    pub fn on_leadership_lost(&mut self, ctx: &mut Context<'_>) {
         let Streams { unidentified, members } = std::mem::take(self).streams;
         for stream in unidentified.into_keys().chain(members.into_keys()) {
             let refusal = ctx.not_leader(SUBJECT);
@@ -226,7 +219,7 @@ impl GroupCoordinator {
         }
     }
 
-    fn reconcile<P: Policy>(&mut self, ctx: &mut Context<'_, P>, name: &GroupName) {
+    fn reconcile(&mut self, ctx: &mut Context<'_>, name: &GroupName) {
         let now = self.clock.advance(ctx.now);
         let group = self.groups.entry(name.clone()).or_insert_with(|| GroupSessions::new(name.clone()));
         group.reconcile(ctx, now, &mut self.streams);

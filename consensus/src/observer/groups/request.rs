@@ -15,7 +15,6 @@ use crate::directory::{Directory, Member, Topic};
 use crate::observer::admin::rebuild;
 use crate::observer::context::{Context, SharedState};
 use crate::observer::nodes::Sessions;
-use crate::policy::Policy;
 
 pub(super) fn principal(text: &str) -> String {
     truncate(text, PRINCIPAL_MAX).to_owned()
@@ -23,7 +22,7 @@ pub(super) fn principal(text: &str) -> String {
 
 /// Refuses unless this observer leads and its directory is the cluster's. A lost or old directory would deny that the
 /// groups exist, or issue epochs a second time (protocol M5).
-pub(super) fn ensure_serving<P: Policy>(state: &SharedState<P>, nodes: &Sessions) -> Result<(), Refusal> {
+pub(super) fn ensure_serving(state: &SharedState, nodes: &Sessions) -> Result<(), Refusal> {
     state.ensure_leading(SUBJECT)?;
     rebuild::ensure_not_needed(state, nodes, SUBJECT)
 }
@@ -33,8 +32,8 @@ pub(super) fn invalid(name: &GroupName, what: impl Into<String>, action: &str) -
 }
 
 /// Validates the first message of a stream.
-pub(super) fn member<P: Policy>(
-    ctx: &Context<'_, P>,
+pub(super) fn member(
+    ctx: &Context<'_>,
     identity: Option<v1::MemberIdentity>,
     principal: String,
 ) -> Result<(GroupName, MemberId, Member), Refusal> {

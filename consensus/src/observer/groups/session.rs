@@ -10,7 +10,7 @@ use quorate_proto::v1;
 
 use super::RemovalCause;
 use crate::directory::{Member, Ownership};
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// A member's grants in the directory, including revoked ones.
 pub(super) type Grants = [(v1::Grant, Ownership)];
@@ -157,11 +157,11 @@ impl Session {
     }
 
     /// Why the member must be removed now, if it must.
-    pub fn removal_cause<P: Policy>(&self, now: BootTime) -> Option<RemovalCause> {
+    pub fn removal_cause(&self, now: BootTime) -> Option<RemovalCause> {
         if self.left {
             return Some(RemovalCause::StreamClosed);
         }
-        let expired = self.silence(now) >= SESSION_TIMEOUT && P::enforces(Rule::SessionExpiry);
+        let expired = self.silence(now) >= SESSION_TIMEOUT && Rule::SessionExpiry.is_enforced();
         expired.then_some(RemovalCause::SessionTimeout)
     }
 

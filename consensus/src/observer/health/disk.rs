@@ -18,7 +18,6 @@ use quorate_proto::time::BootTime;
 
 use crate::observer::context::{Context, SharedState};
 use crate::observer::effect::ObserverEffect;
-use crate::policy::Policy;
 use crate::space::{DiskSample, DiskSpaceMonitor};
 use crate::timing::Timing;
 
@@ -59,7 +58,7 @@ impl DiskHealth {
         self.space.level()
     }
 
-    pub fn on_tick<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+    pub fn on_tick(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now;
         if self.update_stalled(now, &ctx.cfg.timing) {
             ctx.with_replica(|replica, fx| replica.suspend_serving(now, self.stalled, fx));
@@ -77,7 +76,7 @@ impl DiskHealth {
         std::mem::replace(&mut self.stalled, stalled) != stalled
     }
 
-    pub fn on_space_measured<P: Policy>(&mut self, ctx: &mut Context<'_, P>, disks: &[DiskSample]) {
+    pub fn on_space_measured(&mut self, ctx: &mut Context<'_>, disks: &[DiskSample]) {
         let thresholds = ctx.cfg.space_thresholds;
         if self.space.update(ctx.now, disks, &thresholds) {
             let level = self.space_level();
@@ -90,7 +89,7 @@ impl DiskHealth {
     }
 
     /// Refuses to grow the directory while this disk is nearly full, or while a majority of the observers' are full.
-    pub fn ensure_space<P: Policy>(&self, state: &SharedState<P>, subject: &str) -> Result<(), Refusal> {
+    pub fn ensure_space(&self, state: &SharedState, subject: &str) -> Result<(), Refusal> {
         let what = match self.space_level() {
             DiskSpace::Sufficient if state.log.replica().majority_has_disk_space() => return Ok(()),
             DiskSpace::Sufficient => "the disks of a majority of the observers are full".to_owned(),

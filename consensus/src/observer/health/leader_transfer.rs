@@ -13,7 +13,6 @@ use super::disk::DiskHealth;
 use super::rejoin::RejoinBarrier;
 use crate::observer::config::{observer_of, replica_of};
 use crate::observer::context::Context;
-use crate::policy::Policy;
 use crate::timing::Timing;
 
 /// Chooses the successor, and limits the rate of transfer attempts.
@@ -24,12 +23,7 @@ pub struct LeaderTransfer {
 
 impl LeaderTransfer {
     /// Called in every round, and on every tick while the disk is stalled.
-    pub fn transfer_if_unfit<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        disk: &DiskHealth,
-        rejoin: &RejoinBarrier,
-    ) {
+    pub fn transfer_if_unfit(&mut self, ctx: &mut Context<'_>, disk: &DiskHealth, rejoin: &RejoinBarrier) {
         if !ctx.is_leading() {
             return;
         }

@@ -18,7 +18,6 @@ use quorate_proto::time::{human_duration, BootTime};
 use crate::observer::config::{replica_of, ObserverConfig};
 use crate::observer::context::{Context, SharedState};
 use crate::observer::effect::ObserverEffect;
-use crate::policy::Policy;
 use crate::replica::BOOTSTRAP_INDEX;
 
 /// Gossip that is older than this many rounds does not count.
@@ -74,13 +73,13 @@ impl RejoinBarrier {
     }
 
     /// This observer's part of the gossip.
-    pub fn own_status<P: Policy>(&self, state: &SharedState<P>) -> RejoinInfo {
+    pub fn own_status(&self, state: &SharedState) -> RejoinInfo {
         let (term, last) = state.log.replica().rejoin_position();
         RejoinInfo { disk: state.cfg.disk, term, last, heard: self.peers.values().map(|peer| peer.process).collect() }
     }
 
     /// Records a peer's gossip. Returns `false` if it is stale, or if it forces this observer to restart.
-    pub fn on_gossip<P: Policy>(&mut self, ctx: &mut Context<'_, P>, gossip: &LastHeard) -> bool {
+    pub fn on_gossip(&mut self, ctx: &mut Context<'_>, gossip: &LastHeard) -> bool {
         let (info, status, now) = (&gossip.observer, &gossip.rejoin, ctx.now);
         let process = ObserverIncarnation { node: info.node, incarnation: info.incarnation, disk: status.disk };
         let known = self.peers.get(&process.node).map(|peer| peer.process);
@@ -116,7 +115,7 @@ impl RejoinBarrier {
 
     /// Passes the current decision to the replica. If this returns `true`, the caller must execute the replica's
     /// effects and then call [`Self::report_progress`].
-    pub fn advance<P: Policy>(&mut self, ctx: &mut Context<'_, P>) -> bool {
+    pub fn advance(&mut self, ctx: &mut Context<'_>) -> bool {
         if self.integrity == LogIntegrity::Intact {
             return false;
         }
@@ -144,7 +143,7 @@ impl RejoinBarrier {
     }
 
     /// Lifts the barrier if the replica trusts its log again. Otherwise reports what it waits for.
-    pub fn report_progress<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+    pub fn report_progress(&mut self, ctx: &mut Context<'_>) {
         if !ctx.log.replica().is_suspect() {
             self.complete(ctx);
         } else if self.last_report.is_none_or(|at| ctx.now.since(at) >= REPORT_INTERVAL) {
@@ -154,7 +153,7 @@ impl RejoinBarrier {
         }
     }
 
-    fn complete<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+    fn complete(&mut self, ctx: &mut Context<'_>) {
         let before = std::mem::replace(&mut self.integrity, LogIntegrity::Intact);
         if before == LogIntegrity::Empty {
             self.history_start = ctx.now;
@@ -164,7 +163,7 @@ impl RejoinBarrier {
     }
 
     /// Describes what the barrier waits for.
-    pub fn waits_for<P: Policy>(&self, state: &SharedState<P>, now: BootTime) -> String {
+    pub fn waits_for(&self, state: &SharedState, now: BootTime) -> String {
         match self.decide(state, now) {
             Decision::Rejoin => "it is catching up with the observer leader".to_owned(),
             Decision::Bootstrap => "no observer has a log, so they bootstrap a new directory".to_owned(),
@@ -173,7 +172,7 @@ impl RejoinBarrier {
         }
     }
 
-    fn decide<P: Policy>(&self, state: &SharedState<P>, now: BootTime) -> Decision {
+    fn decide(&self, state: &SharedState, now: BootTime) -> Decision {
         let (me, max_age) = (own_process(&state.cfg), max_age(&state.cfg));
         let mut peers: Vec<&PeerStatus> = Vec::new();
         for node in state.cfg.members.iter().filter(|node| **node != me.node) {
@@ -218,7 +217,7 @@ impl RejoinBarrier {
     }
 
     /// The observers whose log is untrusted, among this one and the peers with recent gossip.
-    pub fn untrusted_observers<P: Policy>(&self, state: &SharedState<P>, now: BootTime) -> Vec<(NodeId, LogIntegrity)> {
+    pub fn untrusted_observers(&self, state: &SharedState, now: BootTime) -> Vec<(NodeId, LogIntegrity)> {
         let own = std::iter::once((state.cfg.node(), self.integrity));
         let peers = self.peers.values().filter(|peer| now.since(peer.received) <= max_age(&state.cfg));
         let all = own.chain(peers.map(|peer| (peer.process.node, peer.integrity)));

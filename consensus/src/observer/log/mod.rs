@@ -20,7 +20,6 @@ use super::effect::ObserverEffect;
 use crate::directory::{CommandError, Directory, DirectoryCommand, SnapshotDecodeError};
 use crate::effect::{Note, RecoveredLog, ReplicaEffect};
 use crate::envelope::{Envelope, TrafficClass};
-use crate::policy::Policy;
 use crate::replica::{
     bootstrap, Mode, ObserverLoss, ProposeError, Replica, ReplicaConfig, SnapshotImage, BOOTSTRAP_INDEX,
 };
@@ -37,8 +36,8 @@ pub enum LeadershipChange {
 
 /// This observer's replica of the directory.
 #[derive(Debug)]
-pub struct DirectoryLog<P: Policy> {
-    replica: Replica<P>,
+pub struct DirectoryLog {
+    replica: Replica,
     incarnation: Incarnation,
     /// Effects of the replica that have not been executed yet.
     queue: VecDeque<ReplicaEffect>,
@@ -59,7 +58,7 @@ pub struct DirectoryLog<P: Policy> {
     stopped: bool,
 }
 
-impl<P: Policy> DirectoryLog<P> {
+impl DirectoryLog {
     /// Recovers from the log (`None` on an empty disk) and the newest snapshot that lies within it.
     pub fn open(
         cfg: &ObserverConfig,
@@ -124,7 +123,7 @@ impl<P: Policy> DirectoryLog<P> {
         &self.directory
     }
 
-    pub fn replica(&self) -> &Replica<P> {
+    pub fn replica(&self) -> &Replica {
         &self.replica
     }
 
@@ -147,7 +146,7 @@ impl<P: Policy> DirectoryLog<P> {
     }
 
     /// Calls the replica and queues its effects for [`Self::next_effect`].
-    pub fn with_replica<R>(&mut self, call: impl FnOnce(&mut Replica<P>, &mut Vec<ReplicaEffect>) -> R) -> R {
+    pub fn with_replica<R>(&mut self, call: impl FnOnce(&mut Replica, &mut Vec<ReplicaEffect>) -> R) -> R {
         let mut effects = Vec::new();
         let result = call(&mut self.replica, &mut effects);
         self.queue.extend(effects);
@@ -236,7 +235,7 @@ impl<P: Policy> DirectoryLog<P> {
 
     pub fn apply(&mut self, (index, term): (LogIndex, Term), command: DirectoryCommand) -> AppliedCommand {
         let subject = Subject::of(&command.kind, &self.directory);
-        let result = self.directory.apply_as::<P>(index, term, command).result;
+        let result = self.directory.apply(index, term, command).result;
         // A proposal of another term was overwritten by this entry.
         let pending = self.pending.remove(&index).filter(|(proposed_in, _)| *proposed_in == term);
         AppliedCommand { result, subject, pending: pending.map(|(_, pending)| pending) }

@@ -9,7 +9,7 @@ use quorate_proto::refusal::{Reason, Refusal};
 use crate::directory::Death;
 use crate::observer::context::{Context, SharedState};
 use crate::observer::effect::ObserverEffect;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 type Process = (NodeId, Incarnation);
 
@@ -21,12 +21,12 @@ pub struct ExitNotices {
 
 impl ExitNotices {
     /// Handles a notice. `propose` is called once per death, and returns whether the command was appended.
-    pub fn on_notice<P: Policy>(
+    pub fn on_notice(
         &mut self,
-        ctx: &mut Context<'_, P>,
+        ctx: &mut Context<'_>,
         ticket: Ticket,
         notice: &ExitNotice,
-        propose: impl FnOnce(&mut Context<'_, P>, Death) -> bool,
+        propose: impl FnOnce(&mut Context<'_>, Death) -> bool,
     ) {
         if let Some(result) = immediate_answer(ctx, notice) {
             ctx.emit(ObserverEffect::ExitAnswer { ticket, result });
@@ -43,18 +43,18 @@ impl ExitNotices {
         }
     }
 
-    pub fn on_death_logged<P: Policy>(&mut self, ctx: &mut Context<'_, P>, process: Process) {
+    pub fn on_death_logged(&mut self, ctx: &mut Context<'_>, process: Process) {
         self.answer(ctx, process, &Ok(()));
     }
 
-    pub fn on_leadership_lost<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+    pub fn on_leadership_lost(&mut self, ctx: &mut Context<'_>) {
         while let Some(process) = self.waiting.keys().next().copied() {
             let refusal = ctx.not_leader(&subject(process)).with_unknown_outcome();
             self.answer(ctx, process, &Err(refusal));
         }
     }
 
-    fn answer<P: Policy>(&mut self, ctx: &mut Context<'_, P>, process: Process, result: &Result<(), Refusal>) {
+    fn answer(&mut self, ctx: &mut Context<'_>, process: Process, result: &Result<(), Refusal>) {
         for ticket in self.waiting.remove(&process).unwrap_or_default() {
             ctx.emit(ObserverEffect::ExitAnswer { ticket, result: result.clone() });
         }
@@ -68,7 +68,7 @@ fn subject((node, incarnation): Process) -> String {
 /// The answer to a notice that is invalid or already logged. `None` if the death must be proposed.
 ///
 /// Only the node's own supervisor is trusted. It proves itself with the secret whose hash the node registered.
-fn immediate_answer<P: Policy>(state: &SharedState<P>, notice: &ExitNotice) -> Option<Result<(), Refusal>> {
+fn immediate_answer(state: &SharedState, notice: &ExitNotice) -> Option<Result<(), Refusal>> {
     let subject = subject((notice.node, notice.incarnation));
     let refuse = |reason, what: &str, action: &str| Some(Err(Refusal::new(reason, what, subject.as_str(), action)));
     let Some(node) = state.directory().node(notice.node) else {
@@ -89,7 +89,7 @@ fn immediate_answer<P: Policy>(state: &SharedState<P>, notice: &ExitNotice) -> O
     if !state.is_leading() {
         return Some(Err(state.not_leader(&subject)));
     }
-    if state.directory().older_incarnation_leads(notice.node, notice.incarnation) && P::enforces(Rule::DeathPerLock) {
+    if state.directory().older_incarnation_leads(notice.node, notice.incarnation) && Rule::DeathPerLock.is_enforced() {
         let what = "an older incarnation of this node still leads, and may be running elsewhere on a copy of the disk";
         let action = "no action is needed; the notice is accepted once its partitions have other leaders";
         return refuse(Reason::RefusedUnsafe, what, action);

@@ -15,7 +15,6 @@ use crate::arbiter::{serving_leader, DecisionInputs};
 use crate::directory::{CommandKind, Node, Partition};
 use crate::observer::context::Context;
 use crate::observer::log::Pending;
-use crate::policy::Policy;
 
 /// A process with an empty disk that claims the ID of a node registered with another disk.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +36,7 @@ pub struct Registrar {
 
 impl Registrar {
     /// Checks the `Hello` of a new session.
-    pub fn admit<P: Policy>(&mut self, ctx: &mut Context<'_, P>, hello: &Hello) -> Result<(), Rejection> {
+    pub fn admit(&mut self, ctx: &mut Context<'_>, hello: &Hello) -> Result<(), Rejection> {
         if hello.cluster != ctx.cfg.cluster {
             // Not fatal: one misconfigured observer would otherwise stop every node.
             let (name, cluster) = (&ctx.cfg.me.name, ctx.cfg.cluster);
@@ -54,12 +53,7 @@ impl Registrar {
     }
 
     /// Proposes the registration of a session's node, unless the directory already has it. Leader only.
-    pub fn register<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        sessions: &Sessions,
-        session: Ticket,
-    ) -> Result<(), Rejection> {
+    pub fn register(&mut self, ctx: &mut Context<'_>, sessions: &Sessions, session: Ticket) -> Result<(), Rejection> {
         let Some(hello) = sessions.hello(session) else { return Ok(()) };
         let registered = ctx.directory().node(hello.node).is_some_and(|node| node.registration == *hello);
         if registered || self.proposed.contains(&hello.node) {
@@ -94,7 +88,7 @@ impl Registrar {
         })
     }
 
-    fn check<P: Policy>(&mut self, ctx: &mut Context<'_, P>, hello: &Hello) -> Result<(), Rejection> {
+    fn check(&mut self, ctx: &mut Context<'_>, hello: &Hello) -> Result<(), Rejection> {
         if let Some(running) = running_elsewhere(&ctx.inputs(), hello) {
             let (address, is_copy, now) = (running.peer_address.clone(), running.disk == hello.disk, ctx.now);
             ctx.view_mut().record_duplicate_process(hello.node, &hello.peer_address, now);

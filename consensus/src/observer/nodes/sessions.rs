@@ -12,7 +12,6 @@ use crate::arbiter::ClusterView;
 use crate::directory::Directory;
 use crate::observer::context::{Context, SharedState};
 use crate::observer::effect::ObserverEffect;
-use crate::policy::Policy;
 
 /// The reason for closing a session, as it is sent to the node.
 #[derive(Debug)]
@@ -39,7 +38,7 @@ impl Rejection {
 
     /// The directory refuses the registration. This is fatal only if a restart cannot help, and only on the leader: a
     /// follower may not have applied the node's new disk yet, and would stop a healthy node.
-    pub fn of_registration<P: Policy>(state: &SharedState<P>, hello: &Hello, refusal: &Refusal) -> Self {
+    pub fn of_registration(state: &SharedState, hello: &Hello, refusal: &Refusal) -> Self {
         let dead = state.directory().node(hello.node).is_some_and(|node| hello.incarnation <= node.dead_incarnation);
         Self::new(refusal.to_string(), state.is_leading() && !dead)
     }
@@ -107,12 +106,7 @@ impl Sessions {
     }
 
     /// Accepts a `Hello`. Closes and returns the node's previous session, if it had one.
-    pub fn welcome<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        session: Ticket,
-        mut hello: Hello,
-    ) -> Option<Ticket> {
+    pub fn welcome(&mut self, ctx: &mut Context<'_>, session: Ticket, mut hello: Hello) -> Option<Ticket> {
         hello.cluster = ClusterId::NONE;
         let cached_version = std::mem::take(&mut hello.cached_directory_version);
         let cached_created_at = std::mem::take(&mut hello.cached_directory_created_at);
@@ -138,19 +132,19 @@ impl Sessions {
         replaced
     }
 
-    pub fn reject<P: Policy>(&mut self, ctx: &mut Context<'_, P>, session: Ticket, rejection: Rejection) {
+    pub fn reject(&mut self, ctx: &mut Context<'_>, session: Ticket, rejection: Rejection) {
         let Rejection { reason, fatal, raise_above } = rejection;
         ctx.send(session, SessionDown::Refused { reason, fatal, raise_above });
         self.close(ctx, session);
     }
 
-    fn close<P: Policy>(&mut self, ctx: &mut Context<'_, P>, session: Ticket) {
+    fn close(&mut self, ctx: &mut Context<'_>, session: Ticket) {
         self.open.remove(&session);
         ctx.emit(ObserverEffect::CloseSession { session });
     }
 
     /// Handles a broken connection. Returns the node, if it had identified itself.
-    pub fn on_closed<P: Policy>(&mut self, ctx: &mut Context<'_, P>, session: Ticket) -> Option<NodeId> {
+    pub fn on_closed(&mut self, ctx: &mut Context<'_>, session: Ticket) -> Option<NodeId> {
         let (node, now) = (self.open.remove(&session)?.hello?.node, ctx.now);
         ctx.view_mut().session_closed(node, session, now);
         Some(node)
@@ -158,7 +152,7 @@ impl Sessions {
 
     /// Sends the assignments, and a directory to cache, to every registered node that lacks the current topology. A
     /// node that lacks only the current access policy gets only the directory (protocol A2).
-    pub fn push_assignments<P: Policy>(&mut self, ctx: &mut Context<'_, P>) {
+    pub fn push_assignments(&mut self, ctx: &mut Context<'_>) {
         let topology = ctx.directory().topology_version();
         let policy = ctx.directory().access_policy().version();
         let mut encoded: Option<Bytes> = None;
@@ -178,7 +172,7 @@ impl Sessions {
     }
 
     /// Stores the cached directory that a node has sent, for a rebuild (protocol M5).
-    pub fn on_cached_directory<P: Policy>(&mut self, state: &SharedState<P>, session: Ticket, snapshot: &[u8]) {
+    pub fn on_cached_directory(&mut self, state: &SharedState, session: Ticket, snapshot: &[u8]) {
         let directory = Directory::decode(snapshot).ok().filter(|directory| directory.cluster() == state.cfg.cluster);
         if let Some(session) = self.open.get_mut(&session) {
             session.cached_directory = directory.map(Box::new);
@@ -203,7 +197,7 @@ impl Sessions {
     }
 
     /// The sorted names of the nodes that have cached a newer directory than the observers have.
-    pub fn nodes_with_newer_directory<P: Policy>(&self, state: &SharedState<P>) -> Vec<String> {
+    pub fn nodes_with_newer_directory(&self, state: &SharedState) -> Vec<String> {
         if !state.is_leading() && !state.directory().is_empty() {
             // A follower may simply lag.
             return Vec::new();
@@ -216,12 +210,7 @@ impl Sessions {
 }
 
 /// Answers the heartbeat `(seq, sent)`. `cannot_drain` tells a draining node that none of its leaders can be moved.
-pub fn acknowledge_heartbeat<P: Policy>(
-    ctx: &mut Context<'_, P>,
-    session: Ticket,
-    (seq, sent): (u64, BootTime),
-    cannot_drain: bool,
-) {
+pub fn acknowledge_heartbeat(ctx: &mut Context<'_>, session: Ticket, (seq, sent): (u64, BootTime), cannot_drain: bool) {
     let ack = SessionDown::HeartbeatAck {
         seq,
         sent,

@@ -7,7 +7,7 @@ use quorate_proto::v1::CommitRequest;
 
 use super::progress::Progress;
 use super::OffsetsError;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct GroupState {
@@ -40,8 +40,8 @@ impl GroupState {
     }
 
     /// Checks that `epoch` is the current, unreleased claim.
-    pub(super) fn check_owner<P: Policy>(&self, epoch: GroupEpoch) -> Result<(), OffsetsError> {
-        if epoch != self.epoch && P::enforces(Rule::GroupFencing) {
+    pub(super) fn check_owner(&self, epoch: GroupEpoch) -> Result<(), OffsetsError> {
+        if epoch != self.epoch && Rule::GroupFencing.is_enforced() {
             return Err(OffsetsError::Fenced { given: epoch, current: self.epoch });
         }
         self.owner.as_ref().map(drop).ok_or(OffsetsError::NotClaimed)

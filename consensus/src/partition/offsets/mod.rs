@@ -28,7 +28,7 @@ use group::GroupState;
 use history::{Event, History};
 use progress::Progress;
 
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// The estimated memory that the progress of all groups of a partition may use, in bytes. It bounds each checkpoint.
 const PROGRESS_BYTES_MAX: usize = 16 << 20;
@@ -76,15 +76,11 @@ impl OffsetStore {
     ///
     /// # Errors
     /// The operation is refused, and has changed nothing.
-    pub fn apply<P: Policy>(
-        &mut self,
-        operation: &OffsetsOperation,
-        log: LogBounds,
-    ) -> Result<OffsetsOutcome, OffsetsError> {
+    pub fn apply(&mut self, operation: &OffsetsOperation, log: LogBounds) -> Result<OffsetsOutcome, OffsetsError> {
         match operation.kind.as_ref().ok_or(OffsetsError::Invalid("the operation is empty"))? {
-            Kind::Claim(claim) => return self.claim::<P>(claim, log).map(OffsetsOutcome::Claimed),
+            Kind::Claim(claim) => return self.claim(claim, log).map(OffsetsOutcome::Claimed),
             Kind::Commit(commit) => {
-                return self.commit::<P>(commit, &operation.principal, log).map(OffsetsOutcome::Committed);
+                return self.commit(commit, &operation.principal, log).map(OffsetsOutcome::Committed);
             }
             Kind::Requeue(requeue) => self.requeue(requeue, &operation.principal, log)?,
             Kind::Directive(directive) => self.apply_directive(&directive.clone().try_into()?, log),
@@ -93,14 +89,10 @@ impl OffsetStore {
         Ok(OffsetsOutcome::Done)
     }
 
-    fn claim<P: Policy>(
-        &mut self,
-        claim: &v1::ClaimRequest,
-        log: LogBounds,
-    ) -> Result<v1::ClaimResponse, OffsetsError> {
+    fn claim(&mut self, claim: &v1::ClaimRequest, log: LogBounds) -> Result<v1::ClaimResponse, OffsetsError> {
         let name: GroupName = claim.group.parse()?;
         let grant = claim.grant.unwrap_or_default();
-        if self.reset_epoch(&name) < GroupEpoch(grant.reset_epoch) && P::enforces(Rule::ResetBeforeClaim) {
+        if self.reset_epoch(&name) < GroupEpoch(grant.reset_epoch) && Rule::ResetBeforeClaim.is_enforced() {
             return Err(OffsetsError::NotYetKnown);
         }
         let group = self.groups.entry(name).or_default();
@@ -114,7 +106,7 @@ impl OffsetStore {
         })
     }
 
-    fn commit<P: Policy>(
+    fn commit(
         &mut self,
         commit: &v1::CommitRequest,
         principal: &str,
@@ -129,7 +121,7 @@ impl OffsetStore {
             return Ok(group.progress().commit_response(log));
         }
         if !is_cursor {
-            group.check_owner::<P>(GroupEpoch(commit.epoch))?;
+            group.check_owner(GroupEpoch(commit.epoch))?;
         }
         let actor = if is_cursor { principal } else { group.member() }.to_owned();
         // Work on a copy, so that a refusal changes nothing. It is small unless records are stuck.
@@ -137,7 +129,7 @@ impl OffsetStore {
         if is_cursor {
             progress.skip_deleted(log.low);
         }
-        let events = progress.commit::<P>(commit, &actor, log)?;
+        let events = progress.commit(commit, &actor, log)?;
         let growth = progress.estimated_bytes().saturating_sub(group.progress().estimated_bytes());
         if growth > 0 && used + growth > PROGRESS_BYTES_MAX {
             return Err(OffsetsError::Limit("bytes of consumer state in the partition", PROGRESS_BYTES_MAX));
@@ -194,14 +186,14 @@ impl OffsetStore {
     ///
     /// # Errors
     /// `epoch` is not that of the current claim.
-    pub fn poll<P: Policy>(
+    pub fn poll(
         &self,
         group: &GroupName,
         epoch: GroupEpoch,
         log: LogBounds,
     ) -> Result<v1::CommitResponse, OffsetsError> {
         let group = self.groups.get(group).ok_or(OffsetsError::NotClaimed)?;
-        group.check_owner::<P>(epoch)?;
+        group.check_owner(epoch)?;
         Ok(group.progress().commit_response(log))
     }
 

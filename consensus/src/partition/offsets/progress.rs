@@ -20,7 +20,7 @@ use rangemap::RangeMap;
 
 use super::history::Event;
 use super::{Lag, LogBounds, OffsetsError};
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// Estimated memory of one range, offset or failure without its text, in bytes.
 const ITEM_BYTES: usize = 32;
@@ -45,7 +45,7 @@ impl Progress {
     }
 
     /// Applies a commit by `member`, and returns its events for the history. After an error, `self` must be discarded.
-    pub(super) fn commit<P: Policy>(
+    pub(super) fn commit(
         &mut self,
         commit: &v1::CommitRequest,
         member: &str,
@@ -80,7 +80,7 @@ impl Progress {
             existing(ack.start, ack.end, log)?;
         }
         for range in OffsetSet::from_wire(&commit.acks).ranges() {
-            self.ack::<P>(range, &mut events);
+            self.ack(range, &mut events);
         }
         for offset in commit.requeued_acks.iter().copied().map(Offset) {
             if self.requeued.remove(&offset) {
@@ -142,12 +142,12 @@ impl Progress {
         Ok(())
     }
 
-    fn ack<P: Policy>(&mut self, range: Range<Offset>, events: &mut Vec<Event>) {
+    fn ack(&mut self, range: Range<Offset>, events: &mut Vec<Event>) {
         for piece in self.unacked_in(range.clone()) {
             self.acked.insert_range(piece.clone());
             self.settle(piece, events);
         }
-        self.advance_to(if P::enforces(Rule::OffsetsAckGaps) { Offset::ZERO } else { range.end });
+        self.advance_to(if Rule::OffsetsAckGaps.is_enforced() { Offset::ZERO } else { range.end });
     }
 
     /// Forgets the deliveries and failures of records that have just been acknowledged.

@@ -7,7 +7,6 @@ use quorate_proto::groups::{ACKED_RANGES_MAX, FAILURES_MAX, RETRIES_MAX};
 use quorate_proto::v1::{CommitRequest, RecordState, TraceEventKind};
 
 use super::*;
-use crate::policy::Production;
 
 const GROUP: &str = "settlement";
 
@@ -30,7 +29,7 @@ impl Fixture {
     fn apply(&mut self, kind: Kind) -> Result<OffsetsOutcome, OffsetsError> {
         let before = self.store.clone();
         let operation = OffsetsOperation { kind: Some(kind), principal: "operator".into() };
-        let result = self.store.apply::<Production>(&operation, self.log);
+        let result = self.store.apply(&operation, self.log);
         assert!(result.is_ok() || self.store == before, "a refusal changes nothing: {result:?}");
         assert!(OffsetStore::from_wire(self.store.to_wire()).unwrap() == self.store);
         result
@@ -123,7 +122,7 @@ fn a_newer_claim_fences_the_previous_owner() {
     assert!(matches!(f.commit(acks(5, [(0, 1)])), Err(OffsetsError::Fenced { .. })));
     assert!(matches!(f.claim(5, 0, "a"), Err(OffsetsError::Fenced { .. })));
     assert!(matches!(f.commit(acks(7, [(0, 1)])), Err(OffsetsError::Fenced { .. })), "epoch 7 was never claimed");
-    assert!(f.store.poll::<Production>(&name(), GroupEpoch(5), f.log).is_err());
+    assert!(f.store.poll(&name(), GroupEpoch(5), f.log).is_err());
     assert_eq!(f.claim(6, 0, "c"), Err(OffsetsError::NotClaimed));
     assert!(f.claim(6, 0, "b").is_ok(), "a claim is idempotent");
 }

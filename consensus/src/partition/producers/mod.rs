@@ -22,7 +22,7 @@ use quorate_proto::time::LogTime;
 pub(super) use self::owner::Owner;
 use super::expiry::ExpiryClock;
 use super::outcome::{BatchRefusal, BatchResult};
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// The state of a producer in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,12 +170,12 @@ impl Producers {
 
     /// Checks a batch against the applied state. The limit on producers depends on the entry's log time, so
     /// [`Self::ensure_capacity`] checks it later.
-    pub(super) fn check_sequence<P: Policy>(&self, id: &BatchIdentity, count: u32) -> SequenceCheck<'_> {
+    pub(super) fn check_sequence(&self, id: &BatchIdentity, count: u32) -> SequenceCheck<'_> {
         let Some(tracked) = self.by_id.get(&id.producer.without_session()) else {
             return SequenceCheck::Accept;
         };
         if id.producer.session() < tracked.session {
-            return match P::enforces(Rule::NewSessionFences) {
+            return match Rule::NewSessionFences.is_enforced() {
                 true => SequenceCheck::Refuse(BatchRefusal::SessionFenced),
                 false => SequenceCheck::Accept,
             };
@@ -188,7 +188,7 @@ impl Producers {
         if id.base_sequence == expected {
             return SequenceCheck::Accept;
         }
-        if id.base_sequence > expected && !P::enforces(Rule::NoSequenceGap) {
+        if id.base_sequence > expected && !Rule::NoSequenceGap.is_enforced() {
             return SequenceCheck::Accept;
         }
         let refused = SequenceCheck::Refuse(BatchRefusal::OutOfSequence { expected });
@@ -291,7 +291,6 @@ mod tests {
 
     use super::*;
     use crate::partition::outcome::OutcomeRange;
-    use crate::policy::Production;
 
     #[test]
     fn results_of_idle_producers_are_dropped_at_the_partition_limit() {
@@ -319,11 +318,8 @@ mod tests {
             assert!(producers.weight <= PARTITION_RESULTS);
         }
         assert_eq!(producers.len() as u64, many, "no producer is evicted");
-        assert_eq!(producers.check_sequence::<Production>(&identity(1), large), SequenceCheck::Duplicate(None));
-        assert!(matches!(
-            producers.check_sequence::<Production>(&identity(many), large),
-            SequenceCheck::Duplicate(Some(_))
-        ));
+        assert_eq!(producers.check_sequence(&identity(1), large), SequenceCheck::Duplicate(None));
+        assert!(matches!(producers.check_sequence(&identity(many), large), SequenceCheck::Duplicate(Some(_))));
         let weight: usize = producers.iter().map(|(_, producer)| producer.weight()).sum();
         assert_eq!(producers.weight, weight);
     }

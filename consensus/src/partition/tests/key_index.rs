@@ -54,7 +54,7 @@ impl SpillingPartition {
                 }
             }
         };
-        self.state_machine.apply_as::<Production>(index, Term(3), &entry, &old).unwrap()
+        self.state_machine.apply_with_keys(index, Term(3), &entry, &old).unwrap()
     }
 
     /// Restarts, and rebuilds the blocks from the key runs. If `damaged`, the index is cleared first.

@@ -3,7 +3,6 @@
 use quorate_proto::ids::ProducerSession;
 
 use super::*;
-use crate::policy::Production;
 
 const PRODUCER: ProducerId = ProducerId(1);
 
@@ -25,7 +24,7 @@ fn one(session: u32, epoch: u32, sequence: u64) -> Bytes {
 }
 
 fn admit(state_machine: &Partition, principal: &str, batch: &Bytes, in_flight: &InFlight) -> Admission {
-    state_machine.admit_as::<Production>(&header(batch), principal.as_bytes(), in_flight)
+    state_machine.admit_as(&header(batch), principal.as_bytes(), in_flight)
 }
 
 #[test]

@@ -23,9 +23,9 @@ use super::acks::Candidate;
 use super::gate::{GateContext, Veto, VoteGate, BOOT_WAIT};
 use crate::effect::Note;
 use crate::envelope::Envelope;
-use crate::policy::{Policy, Rule};
 use crate::replica::leadership::ended::EndedLeaderships;
 use crate::replica::raft_node::{note, send_control, Effects, RaftNode};
+use crate::rule::Rule;
 
 /// A candidate resends its vote requests for this many retry intervals before it tries a new term.
 const RETRIES_PER_TERM: u32 = 6;
@@ -106,10 +106,10 @@ impl Campaign {
 }
 
 /// Handles one event of the campaign.
-pub struct CampaignHandler<'a, P> {
+pub struct CampaignHandler<'a> {
     pub campaign: &'a mut Campaign,
     pub raft: &'a mut RaftNode,
-    pub gate: &'a mut VoteGate<P>,
+    pub gate: &'a mut VoteGate,
     pub ended: &'a EndedLeaderships,
     pub is_suspect: bool,
     pub is_leader: bool,
@@ -117,7 +117,7 @@ pub struct CampaignHandler<'a, P> {
     pub now: BootTime,
 }
 
-impl<P: Policy> CampaignHandler<'_, P> {
+impl CampaignHandler<'_> {
     /// Runs the self-test and the pre-vote if they are due. This repeats while the permit is valid and the newest (P2).
     pub fn attempt(&mut self, out: &mut Effects) {
         let now = self.now;
@@ -235,8 +235,8 @@ impl<P: Policy> CampaignHandler<'_, P> {
         let Some((permit, expires)) = self.campaign.candidacy.as_ref().and_then(|c| c.permit.clone()) else {
             return false;
         };
-        let is_spent = P::enforces(Rule::PermitSingleUse) && self.gate.is_spent(permit.epoch);
-        let is_valid = self.now < expires || !P::enforces(Rule::PermitSingleUse);
+        let is_spent = Rule::PermitSingleUse.is_enforced() && self.gate.is_spent(permit.epoch);
+        let is_valid = self.now < expires || !Rule::PermitSingleUse.is_enforced();
         is_valid && !is_spent && (is_vote || self.self_test(&permit).is_ok())
     }
 
@@ -256,7 +256,7 @@ impl<P: Policy> CampaignHandler<'_, P> {
     }
 
     /// The gate, with its arguments for this replica's vote for itself.
-    fn own_vote(&mut self) -> (&mut VoteGate<P>, GateContext<'_>, Candidate) {
+    fn own_vote(&mut self) -> (&mut VoteGate, GateContext<'_>, Candidate) {
         let ctx = GateContext { raft: self.raft, ended: self.ended, is_suspect: self.is_suspect, now: self.now };
         (self.gate, ctx, (ctx.raft.me(), ctx.raft.cfg.incarnation, ctx.raft.term().next()))
     }

@@ -8,7 +8,6 @@
 //! only under a *clear* permit. Every leader that it acknowledged held an earlier permit. A permit is clear if each
 //! earlier holder has ended, is the candidate, is this process, or has told the candidate that it stood down.
 
-use std::marker::PhantomData;
 use std::time::Duration;
 
 use quorate_proto::control::{Permit, PermitKind};
@@ -21,9 +20,9 @@ use super::acks::{Candidate, LeaderAcks};
 use super::permits::Permits;
 use crate::effect::ReplicaEffect;
 use crate::envelope::{Envelope, PeerStamp};
-use crate::policy::{Policy, Rule};
 use crate::replica::leadership::ended::EndedLeaderships;
 use crate::replica::raft_node::{Effects, RaftNode};
+use crate::rule::Rule;
 
 /// The rule name of a veto under V1c.
 pub const BOOT_WAIT: &str = "boot";
@@ -47,7 +46,7 @@ pub struct GateContext<'a> {
 }
 
 #[derive(Default)]
-pub struct VoteGate<P> {
+pub struct VoteGate {
     acks: LeaderAcks,
     permits: Permits,
     /// The term of the newest known leader, and the permit epoch that elected it.
@@ -56,10 +55,9 @@ pub struct VoteGate<P> {
     vote_stamp: Option<PeerStamp>,
     /// The newest permit whose holder asked for a vote with a shorter log (P2).
     refused_epoch: PermitEpoch,
-    policy: PhantomData<P>,
 }
 
-impl<P: Policy> VoteGate<P> {
+impl VoteGate {
     /// Checks V1, except for the voter's own leadership.
     pub fn check(&mut self, ctx: GateContext, permit: Option<&Permit>, candidate: Candidate) -> Result<(), Veto> {
         let cfg = &ctx.raft.cfg;
@@ -68,11 +66,11 @@ impl<P: Policy> VoteGate<P> {
             permit.group == cfg.group && permit.candidate == candidate.0 && permit.candidate_incarnation == candidate.1
         };
         let permit = permit.filter(names_candidate).ok_or(veto("permit"))?;
-        self.permits.check_epoch(permit.epoch, P::enforces(Rule::PermitSingleUse)).map_err(veto)?;
-        if P::enforces(Rule::ReleaseBeforePermit) && !ctx.ended.activates(permit) {
+        self.permits.check_epoch(permit.epoch, Rule::PermitSingleUse.is_enforced()).map_err(veto)?;
+        if Rule::ReleaseBeforePermit.is_enforced() && !ctx.ended.activates(permit) {
             return Err(veto("unreleased"));
         }
-        if ctx.is_suspect && permit.kind == PermitKind::Normal && P::enforces(Rule::SuspectVeto) {
+        if ctx.is_suspect && permit.kind == PermitKind::Normal && Rule::SuspectVeto.is_enforced() {
             return Err(veto("suspect"));
         }
         let (window, uptime) = (cfg.timing.silence_window(), ctx.now.since(cfg.started));
@@ -80,7 +78,7 @@ impl<P: Policy> VoteGate<P> {
         if uptime <= window && !is_clear() && self.boot_wait_applies(ctx, candidate) {
             return Err(Veto { rule: BOOT_WAIT, wait: Some(window - uptime + Duration::from_nanos(1)) });
         }
-        if P::enforces(Rule::LeaderSilence) {
+        if Rule::LeaderSilence.is_enforced() {
             let wait = self.silence_wait(ctx, candidate);
             if !wait.is_zero() {
                 return Err(Veto { rule: "silence", wait: Some(wait) });
@@ -96,10 +94,10 @@ impl<P: Policy> VoteGate<P> {
 
     /// Always true, except in two mutants of V1c.
     fn boot_wait_applies(&mut self, ctx: GateContext, candidate: Candidate) -> bool {
-        if !P::enforces(Rule::BootWaitWithoutAcks) && self.silence_wait(ctx, candidate).is_zero() {
+        if !Rule::BootWaitWithoutAcks.is_enforced() && self.silence_wait(ctx, candidate).is_zero() {
             return false;
         }
-        P::enforces(Rule::BootWait)
+        Rule::BootWait.is_enforced()
     }
 
     /// Records a message from a leader, before the response is sent (V2).
@@ -113,7 +111,7 @@ impl<P: Policy> VoteGate<P> {
         let (kind, term) = (message.get_msg_type(), Term(message.term));
         raft.step(message, out);
         if kind == MessageType::MsgRequestVote && raft.term() == term && raft.raw.raft.vote == from.0 {
-            if P::enforces(Rule::VoteAcknowledges) {
+            if Rule::VoteAcknowledges.is_enforced() {
                 self.acknowledge(from, term, from_incarnation, now);
             }
             self.vote_stamp = stamp.map(|stamp| PeerStamp { from, term, stamp });
@@ -164,7 +162,8 @@ impl<P: Policy> VoteGate<P> {
     /// The permit under which this replica may campaign now, and when it expires. A planned permit becomes usable with
     /// the old leader's release (H1).
     pub fn usable_permit(&self, ctx: GateContext) -> Option<(&Permit, BootTime)> {
-        let usable = self.permits.usable(ctx.now, ctx.raft.cfg.timing.permit_valid, P::enforces(Rule::PermitSingleUse));
+        let usable =
+            self.permits.usable(ctx.now, ctx.raft.cfg.timing.permit_valid, Rule::PermitSingleUse.is_enforced());
         usable.filter(|(permit, _)| ctx.ended.activates(permit))
     }
 

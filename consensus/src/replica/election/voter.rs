@@ -13,24 +13,23 @@ use super::campaign::Campaign;
 use super::gate::{GateContext, Veto, VoteGate};
 use crate::effect::Note;
 use crate::envelope::Envelope;
-use crate::policy::Policy;
 use crate::replica::leadership::ended::EndedLeaderships;
 use crate::replica::leadership::fence::{Leadership, StepDown};
 use crate::replica::peers::Peers;
 use crate::replica::raft_node::{note, send_control, Effects, RaftNode};
 use crate::replica::recovery::Recovery;
 
-pub struct VoteHandler<'a, P> {
+pub struct VoteHandler<'a> {
     pub raft: &'a mut RaftNode,
-    pub gate: &'a mut VoteGate<P>,
+    pub gate: &'a mut VoteGate,
     pub campaign: &'a mut Campaign,
-    pub leadership: &'a mut Leadership<P>,
+    pub leadership: &'a mut Leadership,
     pub ended: &'a mut EndedLeaderships,
-    pub recovery: &'a mut Recovery<P>,
+    pub recovery: &'a mut Recovery,
     pub peers: &'a Peers,
 }
 
-impl<P: Policy> VoteHandler<'_, P> {
+impl VoteHandler<'_> {
     /// Records a permit of this group and the evidence in it, no matter which replica it names.
     pub fn learn_permit(&mut self, now: BootTime, permit: &Permit, out: &mut Effects) {
         for &evidence in &permit.evidence {

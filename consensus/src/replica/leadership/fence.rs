@@ -8,7 +8,6 @@
 //!   immediately if its lease is refused as superseded.
 //! - Stepping down *releases* the term. The release is final, and observers and peers are told immediately (H1).
 
-use std::marker::PhantomData;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,9 +22,9 @@ use super::leader_state::{JointQuorum, LeaderState};
 use super::reads::Reads;
 use crate::effect::{Note, ReplicaEffect};
 use crate::envelope::Envelope;
-use crate::policy::{Policy, Rule};
 use crate::replica::config::ProposeError;
 use crate::replica::raft_node::{note, send_control, Effects, RaftNode};
+use crate::rule::Rule;
 
 /// The published deadline advances in steps of at least F divided by this.
 const PUBLISH_STEPS: u32 = 32;
@@ -53,7 +52,7 @@ impl StepDown {
 }
 
 #[derive(Default)]
-pub struct Leadership<P> {
+pub struct Leadership {
     current: Option<LeaderState>,
     reads: Reads,
     /// The serving deadline as last published; zero if the replica may not serve.
@@ -63,11 +62,10 @@ pub struct Leadership<P> {
     /// The term released last, and until when envelopes carry that release.
     release: Option<(Term, BootTime)>,
     last_fenced_step_down: Option<BootTime>,
-    policy: PhantomData<P>,
 }
 
 /// Start and end.
-impl<P: Policy> Leadership<P> {
+impl Leadership {
     pub fn current(&self) -> Option<&LeaderState> {
         self.current.as_ref()
     }
@@ -93,7 +91,7 @@ impl<P: Policy> Leadership<P> {
         let epoch = permit.map_or(PermitEpoch::ZERO, |permit| permit.epoch);
         let mut leader = LeaderState::new(raft.term(), epoch, now, raft.log().last_index());
         // The first contact is the send time of the granted vote requests (C2).
-        let uses_send_time = P::enforces(Rule::ContactStamp) && P::enforces(Rule::FirstContact);
+        let uses_send_time = Rule::ContactStamp.is_enforced() && Rule::FirstContact.is_enforced();
         for (voter, sent) in grants {
             leader.record_contact(voter, if uses_send_time { sent } else { now });
         }
@@ -117,7 +115,7 @@ impl<P: Policy> Leadership<P> {
     /// Steps down if quorum contact or the lease has been missing for too long (F3).
     pub fn on_tick(&mut self, raft: &mut RaftNode, ended: &mut EndedLeaderships, now: BootTime, out: &mut Effects) {
         let (Some(leader), Some(contact)) = (&self.current, self.quorum_contact(raft, now)) else { return };
-        if !raft.is_governed() || !P::enforces(Rule::StepDown) {
+        if !raft.is_governed() || !Rule::StepDown.is_enforced() {
             return;
         }
         let timing = &raft.cfg.timing;
@@ -129,7 +127,7 @@ impl<P: Policy> Leadership<P> {
     }
 
     fn needs_lease_to_lead() -> bool {
-        P::enforces(Rule::StepDown) && P::enforces(Rule::LeaseStepDown) && P::enforces(Rule::Lease)
+        Rule::StepDown.is_enforced() && Rule::LeaseStepDown.is_enforced() && Rule::Lease.is_enforced()
     }
 
     /// The times at which fence or lease need a tick.
@@ -157,7 +155,7 @@ impl<P: Policy> Leadership<P> {
         if !self.is_leader() {
             return;
         }
-        if !P::enforces(Rule::ReleaseFinal) {
+        if !Rule::ReleaseFinal.is_enforced() {
             // The mutant announces the release and keeps leading.
             if self.release.is_none_or(|(term, until)| term < raft.term() || until < now) {
                 self.announce_release(raft, ended, now, raft.term(), cause, out);
@@ -232,14 +230,14 @@ impl<P: Policy> Leadership<P> {
 }
 
 /// Quorum contact, lease and the right to serve.
-impl<P: Policy> Leadership<P> {
+impl Leadership {
     /// Records the send time that a follower's response echoes (C1).
     pub fn on_response(&mut self, now: BootTime, response: &Envelope) {
         let Some(leader) = self.current.as_mut().filter(|leader| leader.term.0 == response.message.term) else {
             return;
         };
         let stamp =
-            if P::enforces(Rule::ContactStamp) { response.echo.filter(|&stamp| stamp <= now) } else { Some(now) };
+            if Rule::ContactStamp.is_enforced() { response.echo.filter(|&stamp| stamp <= now) } else { Some(now) };
         if let Some(stamp) = stamp {
             leader.record_contact(response.from.0, stamp);
         }
@@ -247,7 +245,7 @@ impl<P: Policy> Leadership<P> {
 
     /// The group's contact time (C2), if this replica leads.
     pub fn quorum_contact(&self, raft: &RaftNode, now: BootTime) -> Option<BootTime> {
-        let quorum = if P::enforces(Rule::JointQuorumContact) { JointQuorum::Both } else { JointQuorum::Incoming };
+        let quorum = if Rule::JointQuorumContact.is_enforced() { JointQuorum::Both } else { JointQuorum::Incoming };
         self.current.as_ref().map(|leader| leader.quorum_contact(raft.members.conf(), quorum, raft.me().0, now))
     }
 
@@ -309,11 +307,11 @@ impl<P: Policy> Leadership<P> {
         let (Some(leader), Some(contact)) = (&self.current, self.quorum_contact(raft, now)) else {
             return BootTime::ZERO;
         };
-        let is_noop_applied = applied >= leader.noop_index || !P::enforces(Rule::ReadBarrier);
+        let is_noop_applied = applied >= leader.noop_index || !Rule::ReadBarrier.is_enforced();
         if !raft.is_governed() || self.suspended || raft.is_stopped() || !is_noop_applied {
             return BootTime::ZERO;
         }
-        leader.serving_deadline(contact, &raft.cfg.timing, raft.cfg.observer_loss, P::enforces(Rule::Lease))
+        leader.serving_deadline(contact, &raft.cfg.timing, raft.cfg.observer_loss, Rule::Lease.is_enforced())
     }
 
     pub fn published_deadline(&self) -> BootTime {
@@ -334,7 +332,7 @@ impl<P: Policy> Leadership<P> {
 }
 
 /// Proposals and reads.
-impl<P: Policy> Leadership<P> {
+impl Leadership {
     pub fn propose(&self, raft: &mut RaftNode, data: Bytes) -> Result<(Term, LogIndex), ProposeError> {
         if !self.is_leader() || raft.is_stopped() {
             // raft-rs would forward a follower's proposal to the leader.

@@ -15,13 +15,12 @@ use raft::eraftpb::MessageType;
 
 use super::ended::EndedLeaderships;
 use super::fence::{Leadership, StepDown};
-use crate::policy::Policy;
 use crate::replica::raft_node::{send_control, Effects, RaftNode};
 
 /// Steps down in favour of the permit's holder. Returns false if this replica does not lead in the permit's term.
-pub fn hand_over<P: Policy>(
+pub fn hand_over(
     raft: &mut RaftNode,
-    leadership: &mut Leadership<P>,
+    leadership: &mut Leadership,
     ended: &mut EndedLeaderships,
     now: BootTime,
     permit: &Permit,

@@ -23,15 +23,15 @@ use quorate_proto::time::BootTime;
 use raft::eraftpb::{ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
 use super::leader_state::LeaderState;
-use crate::policy::{Policy, Rule};
 use crate::replica::membership::{conf_change, IN_PLACE, SOLE_SURVIVOR};
 use crate::replica::raft_node::RaftNode;
+use crate::rule::Rule;
 
 /// A learner has caught up if it lags the commit index by at most this many entries, which may be in flight.
 const MAX_LEARNER_LAG: u64 = 256;
 
 /// The configuration entry to propose next, if one is due and none is pending.
-pub fn next_step<P: Policy>(
+pub fn next_step(
     raft: &RaftNode,
     leader: &LeaderState,
     change: Option<&MembershipChange>,
@@ -49,7 +49,7 @@ pub fn next_step<P: Policy>(
     let is_voter = |replica: ReplicaId| conf.voters.contains(&replica.get());
     if !conf.voters_outgoing.is_empty() {
         let is_inherited = raft.members.changed_at() < leader.noop_index;
-        if !P::enforces(Rule::LeaveJoint) && is_inherited {
+        if !Rule::LeaveJoint.is_enforced() && is_inherited {
             return None;
         }
         return is_voter(raft.me()).then(ConfChangeV2::default);

@@ -16,8 +16,8 @@ use raft::{Ready, Storage as _};
 use super::meta::{encode_meta, META_KEY};
 use super::outbox::Outbox;
 use crate::effect::{PersistWrite, ReplicaEffect};
-use crate::policy::{Policy, Rule};
 use crate::replica::raft_node::{Effects, RaftNode};
+use crate::rule::Rule;
 
 /// Maximum size of one `Apply`, in bytes.
 const MAX_APPLY_BYTES: u64 = 4 * 1024 * 1024;
@@ -104,8 +104,8 @@ impl LogPipeline {
         self.outbox.push(Some(write), None, None, Vec::new(), now)
     }
 
-    pub fn emit_writes<P: Policy>(&mut self, out: &mut Effects) {
-        self.outbox.emit(out, !P::enforces(Rule::FlushBeforeAck));
+    pub fn emit_writes(&mut self, out: &mut Effects) {
+        self.outbox.emit(out, !Rule::FlushBeforeAck.is_enforced());
     }
 
     pub fn on_persisted(&mut self, id: PersistId) {

@@ -10,7 +10,6 @@ use raft::SnapshotStatus;
 use super::Replica;
 use crate::effect::{Note, PersistWrite, ReadId, ReplicaEffect};
 use crate::envelope::Envelope;
-use crate::policy::Policy;
 use crate::replica::config::ProposeError;
 use crate::replica::leadership::fence::StepDown;
 use crate::replica::leadership::{handoff, reconfigure};
@@ -21,7 +20,7 @@ use crate::replica::quiescence::{self, Heartbeat, QuiescentEffect};
 use crate::replica::raft_node::{note, Effects};
 
 /// Messages from peers.
-impl<P: Policy> Replica<P> {
+impl Replica {
     /// Checks that a message is plausible (M3). The owner calls this before [`Self::stale_reason`] and
     /// [`Self::receive`].
     ///
@@ -130,7 +129,7 @@ impl<P: Policy> Replica<P> {
 }
 
 /// Time.
-impl<P: Policy> Replica<P> {
+impl Replica {
     /// Advances time. Call this at [`Self::next_deadline`], or more often.
     pub fn tick(&mut self, now: BootTime, out: &mut Effects) {
         if self.raft.is_stopped() {
@@ -176,7 +175,7 @@ impl<P: Policy> Replica<P> {
 }
 
 /// Permits, leases and the leadership.
-impl<P: Policy> Replica<P> {
+impl Replica {
     /// Handles a committed permit from the observers (P1). Every replica receives it and records its epoch.
     pub fn on_permit(&mut self, now: BootTime, permit: Permit, out: &mut Effects) {
         let is_relevant = !self.raft.is_stopped() && self.raft.is_governed() && permit.group == self.raft.cfg.group;
@@ -235,7 +234,7 @@ impl<P: Policy> Replica<P> {
         out: &mut Effects,
     ) {
         let Some(leader) = self.leadership.current().filter(|_| !self.raft.is_stopped()) else { return };
-        let Some(step) = reconfigure::next_step::<P>(&self.raft, leader, change, in_place) else { return };
+        let Some(step) = reconfigure::next_step(&self.raft, leader, change, in_place) else { return };
         // raft-rs drops the proposal during a leadership transfer, or if too much is uncommitted. The owner retries.
         if self.raft.raw.propose_conf_change(Vec::new(), step).is_ok() {
             note(out, Note::MembershipStep);
@@ -281,7 +280,7 @@ impl<P: Policy> Replica<P> {
 }
 
 /// Storage and the state machine.
-impl<P: Policy> Replica<P> {
+impl Replica {
     /// The write `id` and all earlier ones are flushed.
     pub fn on_persisted(&mut self, now: BootTime, id: PersistId, out: &mut Effects) {
         if self.raft.is_stopped() {
@@ -404,7 +403,7 @@ impl<P: Policy> Replica<P> {
 }
 
 /// The rejoin barrier of a suspect replica in a self-electing group (B2).
-impl<P: Policy> Replica<P> {
+impl Replica {
     /// All other members have answered this incarnation, and none is suspect. The arguments are the greatest term and
     /// the newest flushed entry among the answers.
     pub fn rejoin(&mut self, max_term: Term, max_flushed: (Term, LogIndex)) {

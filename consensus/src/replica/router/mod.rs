@@ -39,30 +39,29 @@ use super::quiescence::{Heartbeat, Quiescence};
 use super::raft_node::{Effects, RaftNode};
 use super::recovery::Recovery;
 use crate::effect::{RecoveredLog, ReplicaEffect};
-use crate::policy::{Policy, Production};
 
 /// One replica of a Raft group.
 ///
 /// The `now` of every method must be read *after* the event was dequeued (protocol V2). Effects are pushed in the order
 /// in which the owner must execute them.
-pub struct Replica<P: Policy = Production> {
+pub struct Replica {
     raft: RaftNode,
     log: LogPipeline,
     catch_up: CatchUpTimeouts,
     timer: ElectionTimer,
-    gate: VoteGate<P>,
+    gate: VoteGate,
     campaign: Campaign,
-    leadership: Leadership<P>,
+    leadership: Leadership,
     ended: EndedLeaderships,
     follower: Follower,
-    recovery: Recovery<P>,
+    recovery: Recovery,
     peers: Peers,
     peer_disk_space: PeerDiskSpace,
     quiescence: Quiescence,
     changes: ChangeTracker,
 }
 
-impl<P: Policy> fmt::Debug for Replica<P> {
+impl fmt::Debug for Replica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Replica")
             .field("group", &self.raft.cfg.group)
@@ -77,7 +76,7 @@ impl<P: Policy> fmt::Debug for Replica<P> {
     }
 }
 
-impl<P: Policy> Replica<P> {
+impl Replica {
     /// Starts a replica from its recovered log. The first [`Self::tick`] emits the committed entries after
     /// `restored.applied`.
     ///
@@ -173,7 +172,7 @@ impl<P: Policy> Replica<P> {
 
     /// Emits the queued writes, and sends the messages whose writes are flushed.
     fn process_writes(&mut self, now: BootTime, out: &mut Effects) {
-        self.log.emit_writes::<P>(out);
+        self.log.emit_writes(out);
         while let Some((messages, ready_at)) = self.log.complete_next(&mut self.raft) {
             self.send(now, ready_at, messages, out);
         }
@@ -218,26 +217,26 @@ impl<P: Policy> Replica<P> {
 }
 
 /// Handlers, each of which borrows the parts that it needs for one event.
-impl<P: Policy> Replica<P> {
-    fn vote_handler(&mut self) -> VoteHandler<'_, P> {
+impl Replica {
+    fn vote_handler(&mut self) -> VoteHandler<'_> {
         let Self { raft, gate, campaign, leadership, ended, recovery, peers, .. } = self;
         VoteHandler { raft, gate, campaign, leadership, ended, recovery, peers }
     }
 
-    fn campaign_handler(&mut self, now: BootTime) -> CampaignHandler<'_, P> {
+    fn campaign_handler(&mut self, now: BootTime) -> CampaignHandler<'_> {
         let Self { campaign, raft, gate, ended, recovery, leadership, log, .. } = self;
         let (is_suspect, is_leader, is_installing) =
             (recovery.is_suspect(), leadership.is_leader(), log.is_installing());
         CampaignHandler { campaign, raft, gate, ended, is_suspect, is_leader, is_installing, now }
     }
 
-    fn follower_handler(&mut self) -> FollowerHandler<'_, P> {
+    fn follower_handler(&mut self) -> FollowerHandler<'_> {
         let Self { follower, raft, gate, recovery, timer, ended, leadership, log, .. } = self;
         let (leading_term, is_installing) = (leadership.term(), log.is_installing());
         FollowerHandler { follower, raft, gate, recovery, timer, ended, leading_term, is_installing }
     }
 
-    fn outbound(&mut self) -> Outbound<'_, P> {
+    fn outbound(&mut self) -> Outbound<'_> {
         let Self { raft, leadership, ended, campaign, gate, follower, peer_disk_space, .. } = self;
         Outbound { raft, leadership, ended, campaign, gate, follower, disk_space: peer_disk_space }
     }

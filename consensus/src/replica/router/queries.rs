@@ -11,14 +11,13 @@ use raft::eraftpb::{ConfState, Message};
 
 use super::Replica;
 use crate::envelope::Envelope;
-use crate::policy::Policy;
 use crate::replica::election::gate::GateContext;
 use crate::replica::leadership::{handoff, reconfigure};
 use crate::replica::log::catch_up;
 use crate::replica::log::meta::BOOTSTRAP_INDEX;
 
 /// Role and log.
-impl<P: Policy> Replica<P> {
+impl Replica {
     /// This replica's ID.
     #[must_use]
     pub fn me(&self) -> ReplicaId {
@@ -121,7 +120,7 @@ impl<P: Policy> Replica<P> {
 }
 
 /// Membership and peers.
-impl<P: Policy> Replica<P> {
+impl Replica {
     /// The membership at an applied index that is not older than the last checkpoint.
     #[must_use]
     pub fn membership_at(&self, index: LogIndex) -> ConfState {
@@ -213,7 +212,7 @@ impl<P: Policy> Replica<P> {
 }
 
 /// Fence and lease.
-impl<P: Policy> Replica<P> {
+impl Replica {
     /// True if the replica may serve at `now` (F1). Check this *after* reading the state (F2).
     #[must_use]
     pub fn is_serving(&self, now: BootTime) -> bool {
@@ -265,7 +264,7 @@ impl<P: Policy> Replica<P> {
 }
 
 /// Timers and reports.
-impl<P: Policy> Replica<P> {
+impl Replica {
     /// When raft-rs's next tick is due.
     #[must_use]
     pub fn next_tick(&self) -> BootTime {

@@ -7,11 +7,11 @@ use raft::eraftpb::MessageType;
 use super::election::{dead, released, vote_request};
 use super::harness::{cluster_with_leader, Cluster};
 use crate::effect::ReplicaEffect;
-use crate::policy::{Policy, Production};
+use crate::rule::Rule;
 
 /// Replica 1 leads with only replica 2 in contact, and replica 2 has just restarted.
-fn restarted<P: Policy>() -> Cluster<P> {
-    let mut cluster = cluster_with_leader::<P>();
+fn restarted() -> Cluster {
+    let mut cluster = cluster_with_leader();
     cluster.cut_link(1, 3);
     cluster.run(2000);
     assert_eq!(cluster.serving(), [1]);
@@ -22,36 +22,29 @@ fn restarted<P: Policy>() -> Cluster<P> {
 }
 
 /// Replica 3 asks the restarted replica for its vote.
-fn restarted_voter<P: Policy>(clear: bool) -> Cluster<P> {
-    let mut cluster = restarted::<P>();
+fn restarted_voter(clear: bool) -> Cluster {
+    let mut cluster = restarted();
     cluster.cut_link(1, 2);
     cluster.permit(2, 3, &[], clear);
     cluster.run(200);
     cluster
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct NoBootWait;
-impl Policy for NoBootWait {
-    fn enforces(rule: crate::policy::Rule) -> bool {
-        rule != crate::policy::Rule::BootWait
-    }
-}
-
 #[test]
 fn a_restarted_voter_vetoes_during_the_boot_wait() {
-    let mut cluster = restarted_voter::<Production>(false);
+    let mut cluster = restarted_voter(false);
     assert_eq!(cluster.serving(), [1]);
     assert!(cluster.vetoes(2).contains(&"boot"));
     cluster.run_until("the boot wait ends", 2000, |c| c.serving() == [3]);
 
-    let cluster = restarted_voter::<NoBootWait>(false);
+    let _disabled = Rule::BootWait.disable();
+    let cluster = restarted_voter(false);
     assert_eq!(cluster.serving(), [1, 3], "the mutant must break this");
 }
 
 #[test]
 fn a_clear_permit_skips_the_boot_wait() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     for id in 1..=3 {
         cluster.crash(id);
     }
@@ -63,8 +56,8 @@ fn a_clear_permit_skips_the_boot_wait() {
 }
 
 /// The restarted replica gets the next permit. The old leadership is not known to have ended.
-fn restarted_candidate<P: Policy>(reaches_leader: bool) -> Cluster<P> {
-    let mut cluster = restarted::<P>();
+fn restarted_candidate(reaches_leader: bool) -> Cluster {
+    let mut cluster = restarted();
     if !reaches_leader {
         cluster.cut_link(1, 2);
     }
@@ -75,21 +68,22 @@ fn restarted_candidate<P: Policy>(reaches_leader: bool) -> Cluster<P> {
 
 #[test]
 fn a_restarted_candidate_waits_for_an_unreachable_earlier_holder() {
-    let mut cluster = restarted_candidate::<Production>(false);
+    let mut cluster = restarted_candidate(false);
     assert_eq!(cluster.serving(), [1], "replica 3 stood down, but is not the earlier holder");
     assert!(cluster.vetoes(2).contains(&"boot"));
     cluster.run_until("the boot wait ends", 2000, |c| c.serving() == [2]);
-    assert_eq!(restarted_candidate::<NoBootWait>(false).serving(), [1, 2], "the mutant must break this");
+    let _disabled = Rule::BootWait.disable();
+    assert_eq!(restarted_candidate(false).serving(), [1, 2], "the mutant must break this");
 }
 
 #[test]
 fn a_leader_in_contact_does_not_stand_down() {
-    assert_eq!(restarted_candidate::<Production>(true).serving(), [1]);
+    assert_eq!(restarted_candidate(true).serving(), [1]);
 }
 
 #[test]
 fn a_restarted_candidate_leads_at_once_if_earlier_holders_stood_down() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     cluster.crash(3);
     cluster.start(3).unwrap();
@@ -99,7 +93,7 @@ fn a_restarted_candidate_leads_at_once_if_earlier_holders_stood_down() {
     assert_eq!(cluster.leader(), Some(3));
 
     // Both earlier holders must answer, in any order.
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     let over = released(1, cluster.replica(1).term());
     cluster.with_replica(1, |r, now, out| r.release(now, "test", out));
@@ -112,7 +106,7 @@ fn a_restarted_candidate_leads_at_once_if_earlier_holders_stood_down() {
 }
 
 /// The `stood_down` field of replica 2's response to a pre-vote under a newer permit.
-fn answer(cluster: &mut Cluster<Production>) -> PermitEpoch {
+fn answer(cluster: &mut Cluster) -> PermitEpoch {
     let mut request = vote_request(cluster, 3, 3, MessageType::MsgRequestPreVote);
     request.permit = Some(Box::new(cluster.make_permit(3, 3, &[dead(1)], true)));
     (request.to, request.message.to, request.message.term) = (ReplicaId(2), 2, cluster.replica(2).term().0 + 1);
@@ -127,12 +121,12 @@ fn answer(cluster: &mut Cluster<Production>) -> PermitEpoch {
 
 #[test]
 fn a_candidate_with_vote_requests_in_flight_does_not_stand_down() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     cluster.crash(1);
     assert_eq!(answer(&mut cluster), PermitEpoch(3), "a follower stands down");
 
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     cluster.crash(1);
     cluster.intercept = Some(MessageType::MsgRequestVote);

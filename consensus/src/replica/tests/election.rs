@@ -6,8 +6,8 @@ use raft::eraftpb::MessageType;
 
 use super::harness::{cluster_with_leader, ms, Cluster};
 use crate::effect::{Note, ReplicaEffect};
-use crate::policy::{Policy, Production};
 use crate::replica::Mode;
+use crate::rule::Rule;
 
 pub(super) fn released(replica: u64, term: Term) -> LeadershipEnd {
     LeadershipEnd::Released { replica: ReplicaId(replica), term }
@@ -19,7 +19,7 @@ pub(super) fn dead(replica: u64) -> LeadershipEnd {
 
 #[test]
 fn an_election_timeout_requests_a_permit_and_never_campaigns() {
-    let mut cluster = Cluster::<Production>::new(Mode::Governed, 3);
+    let mut cluster = Cluster::new(Mode::Governed, 3);
     cluster.run(40_000);
     for id in 1..=3 {
         assert_eq!(cluster.replica(id).role(), Role::Follower);
@@ -32,7 +32,7 @@ fn an_election_timeout_requests_a_permit_and_never_campaigns() {
 
 #[test]
 fn a_permit_holder_serves_after_its_no_op_and_its_lease() {
-    let mut cluster = Cluster::<Production>::new(Mode::Governed, 3);
+    let mut cluster = Cluster::new(Mode::Governed, 3);
     cluster.grant_leases = false;
     cluster.permit(1, 2, &[], true);
     assert_eq!(cluster.leader(), Some(2));
@@ -47,13 +47,13 @@ fn a_permit_holder_serves_after_its_no_op_and_its_lease() {
 
 #[test]
 fn a_dead_leader_is_replaced_at_once_and_a_silent_one_later() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(1000);
     cluster.crash(1);
     cluster.permit(2, 2, &[dead(1)], true);
     assert_eq!(cluster.leader(), Some(2));
 
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(1000);
     cluster.crash(1);
     cluster.permit(2, 2, &[], false);
@@ -65,7 +65,7 @@ fn a_dead_leader_is_replaced_at_once_and_a_silent_one_later() {
 
 #[test]
 fn the_candidates_own_vote_passes_the_same_gate() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     // Replica 3 has not heard the leader and would vote. Replica 2 hears it, and so must not campaign.
     cluster.cut_link(1, 3);
@@ -82,7 +82,7 @@ fn the_candidates_own_vote_passes_the_same_gate() {
 
 #[test]
 fn a_voter_that_hears_the_leader_vetoes_without_a_term_change() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     let term = cluster.replica(1).term();
     cluster.cut_link(1, 3);
     cluster.run(2000);
@@ -99,7 +99,7 @@ fn a_voter_that_hears_the_leader_vetoes_without_a_term_change() {
 
 #[test]
 fn a_voter_with_a_longer_log_reports_the_losing_candidate() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.cut_link(1, 2);
     cluster.propose(1, "only 3 has it");
     cluster.crash(1);
@@ -119,7 +119,7 @@ fn a_voter_with_a_longer_log_reports_the_losing_candidate() {
 
 #[test]
 fn a_leader_vetoes_with_contact_and_steps_down_to_vote_without() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     let mut request = vote_request(&cluster, 3, 2, MessageType::MsgRequestPreVote);
     cluster.take_effects(1);
@@ -148,12 +148,7 @@ fn a_leader_vetoes_with_contact_and_steps_down_to_vote_without() {
     assert!(stopped < announced && announced < voted);
 }
 
-pub(super) fn vote_request<P: Policy>(
-    cluster: &Cluster<P>,
-    from: u64,
-    epoch: u64,
-    kind: MessageType,
-) -> crate::envelope::Envelope {
+pub(super) fn vote_request(cluster: &Cluster, from: u64, epoch: u64, kind: MessageType) -> crate::envelope::Envelope {
     let replica = cluster.replica(from);
     let mut message = raft::eraftpb::Message::default();
     message.set_msg_type(kind);
@@ -170,18 +165,10 @@ pub(super) fn vote_request<P: Policy>(
     }
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct ReusablePermit;
-impl Policy for ReusablePermit {
-    fn enforces(rule: crate::policy::Rule) -> bool {
-        rule != crate::policy::Rule::PermitSingleUse
-    }
-}
-
 #[test]
 fn a_permit_elects_at_most_one_leader() {
-    fn resigned<P: Policy>() -> Cluster<P> {
-        let mut cluster = Cluster::<P>::new(Mode::Governed, 3);
+    fn resigned() -> Cluster {
+        let mut cluster = Cluster::new(Mode::Governed, 3);
         cluster.permit(1, 1, &[], true);
         cluster.run(100);
         cluster.with_replica(1, |r, now, out| r.release(now, "test", out));
@@ -189,13 +176,14 @@ fn a_permit_elects_at_most_one_leader() {
         cluster.run(1000);
         cluster
     }
-    assert_eq!(resigned::<Production>().leader(), None);
-    assert_eq!(resigned::<ReusablePermit>().leader(), Some(1), "the mutant must break this");
+    assert_eq!(resigned().leader(), None);
+    let _disabled = Rule::PermitSingleUse.disable();
+    assert_eq!(resigned().leader(), Some(1), "the mutant must break this");
 }
 
 #[test]
 fn a_spent_epoch_is_vetoed_even_without_seeing_the_permit() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     let mut request = vote_request(&cluster, 3, 1, MessageType::MsgRequestPreVote);
     request.to = ReplicaId(2);
@@ -207,7 +195,7 @@ fn a_spent_epoch_is_vetoed_even_without_seeing_the_permit() {
 
 #[test]
 fn a_permit_expires_five_seconds_after_its_first_receipt() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.isolate(2);
     cluster.crash(1);
     cluster.permit(2, 2, &[dead(1)], true);
@@ -224,7 +212,7 @@ fn a_permit_expires_five_seconds_after_its_first_receipt() {
 
 #[test]
 fn a_permit_is_valid_only_for_its_replica_and_incarnation() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.crash(1);
     let mut other = cluster.make_permit(2, 2, &[dead(1)], true);
     other.candidate_incarnation = Incarnation(9);
@@ -242,7 +230,7 @@ fn a_permit_is_valid_only_for_its_replica_and_incarnation() {
 
 #[test]
 fn a_lost_vote_request_is_resent_in_the_same_term() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     cluster.crash(1);
     cluster.intercept = Some(MessageType::MsgRequestVote);
@@ -257,7 +245,7 @@ fn a_lost_vote_request_is_resent_in_the_same_term() {
 
 #[test]
 fn a_slow_vote_flush_does_not_raise_the_term() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     cluster.crash(1);
     cluster.nodes.get_mut(&2).unwrap().hold_flush = true;
@@ -273,7 +261,7 @@ fn a_slow_vote_flush_does_not_raise_the_term() {
 
 #[test]
 fn a_vote_granted_counts_as_acknowledging_the_winner() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     cluster.crash(1);
     cluster.intercept = Some(MessageType::MsgRequestVoteResponse);
@@ -289,7 +277,7 @@ fn a_vote_granted_counts_as_acknowledging_the_winner() {
 
 #[test]
 fn the_winner_counts_contact_from_the_vote_request_it_sent() {
-    let mut cluster = Cluster::<Production>::new(Mode::Governed, 3);
+    let mut cluster = Cluster::new(Mode::Governed, 3);
     cluster.intercept = Some(MessageType::MsgRequestVoteResponse);
     cluster.permit(1, 1, &[], true);
     cluster.intercept = None;
@@ -308,7 +296,7 @@ fn the_winner_counts_contact_from_the_vote_request_it_sent() {
 
 #[test]
 fn a_leader_elected_by_stale_votes_serves_only_after_fresh_contact() {
-    let mut cluster = Cluster::<Production>::new(Mode::Governed, 3);
+    let mut cluster = Cluster::new(Mode::Governed, 3);
     for id in [2, 3] {
         cluster.nodes.get_mut(&id).unwrap().hold_flush = true;
     }
@@ -337,7 +325,7 @@ fn a_leader_elected_by_stale_votes_serves_only_after_fresh_contact() {
 
 #[test]
 fn a_vetoed_candidate_does_not_flood_the_observers_with_reports() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.cut_link(1, 3);
     cluster.run(2000);
     cluster.take_effects(3);
@@ -350,7 +338,7 @@ fn a_vetoed_candidate_does_not_flood_the_observers_with_reports() {
 
 #[test]
 fn misaddressed_and_unexpected_messages_are_dropped() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(100);
     let sound = vote_request(&cluster, 3, 2, MessageType::MsgHeartbeatResponse);
     let mut wrong_group = sound.clone();

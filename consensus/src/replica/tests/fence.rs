@@ -7,20 +7,12 @@ use raft::eraftpb::MessageType;
 
 use super::harness::{cluster_with_leader, ms, Cluster};
 use crate::effect::{Note, ReplicaEffect};
-use crate::policy::{Policy, Production};
 use crate::replica::{Mode, ObserverLoss};
-
-#[derive(Clone, Copy, Debug, Default)]
-struct ContactAtReceipt;
-impl Policy for ContactAtReceipt {
-    fn enforces(rule: crate::policy::Rule) -> bool {
-        rule != crate::policy::Rule::ContactStamp
-    }
-}
+use crate::rule::Rule;
 
 /// A heartbeat is delayed by 1 s. Its response is the leader's only contact.
-fn late_heartbeat<P: Policy>() -> Cluster<P> {
-    let mut cluster = cluster_with_leader::<P>();
+fn late_heartbeat() -> Cluster {
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     cluster.intercept = Some(MessageType::MsgHeartbeat);
     cluster.run(210);
@@ -37,15 +29,16 @@ fn late_heartbeat<P: Policy>() -> Cluster<P> {
 
 #[test]
 fn contact_is_the_send_time_and_not_the_response_time() {
-    let cluster = late_heartbeat::<Production>();
+    let cluster = late_heartbeat();
     assert!(cluster.serving().is_empty());
-    let cluster = late_heartbeat::<ContactAtReceipt>();
+    let _disabled = Rule::ContactStamp.disable();
+    let cluster = late_heartbeat();
     assert_eq!(cluster.serving(), [1], "the mutant must break this");
 }
 
 #[test]
 fn contact_restored_within_r_reopens_the_fence_without_an_election() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     let term = cluster.replica(1).term();
     cluster.isolate(1);
@@ -59,7 +52,7 @@ fn contact_restored_within_r_reopens_the_fence_without_an_election() {
 
 #[test]
 fn a_leader_without_contact_steps_down_and_is_replaced_at_once() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     let term = cluster.replica(1).term();
     cluster.take_effects(1);
@@ -78,17 +71,10 @@ fn a_leader_without_contact_steps_down_and_is_replaced_at_once() {
     assert_eq!(cluster.serving(), [2]);
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct NoResign;
-impl Policy for NoResign {
-    fn enforces(rule: crate::policy::Rule) -> bool {
-        rule != crate::policy::Rule::StepDown
-    }
-}
-
 #[test]
 fn a_leader_that_cannot_receive_blocks_elections_unless_it_steps_down() {
-    let mut cluster = cluster_with_leader::<NoResign>();
+    let _disabled = Rule::StepDown.disable();
+    let mut cluster = cluster_with_leader();
     cluster.cut_links.extend([(2, 1), (3, 1)]);
     cluster.run(3000);
     cluster.permit(2, 2, &[], false);
@@ -99,7 +85,7 @@ fn a_leader_that_cannot_receive_blocks_elections_unless_it_steps_down() {
 
 #[test]
 fn a_leader_without_renewals_stops_serving_and_then_steps_down() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.grant_leases = false;
     let took = cluster.run_until("lease ends", 9000, |c| c.serving().is_empty());
     assert!(took > ms(7500) && took <= ms(7800), "{took:?}");
@@ -111,7 +97,7 @@ fn a_leader_without_renewals_stops_serving_and_then_steps_down() {
 
 #[test]
 fn read_index_mode_serves_without_observers_after_the_first_lease() {
-    let mut cluster = Cluster::<Production>::new(Mode::Governed, 3);
+    let mut cluster = Cluster::new(Mode::Governed, 3);
     cluster.observer_loss = ObserverLoss::ReadIndex;
     for id in 1..=3 {
         cluster.crash(id);
@@ -133,7 +119,7 @@ fn read_index_mode_serves_without_observers_after_the_first_lease() {
 
 #[test]
 fn a_lease_refused_as_superseded_ends_the_leadership_at_once() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     let term = cluster.replica(1).term();
     cluster.with_replica(1, |r, now, out| r.on_lease_superseded(now, Term(term.0 - 1), out));
     assert_eq!(cluster.serving(), [1], "about another term");
@@ -143,7 +129,7 @@ fn a_lease_refused_as_superseded_ends_the_leadership_at_once() {
 
 #[test]
 fn the_published_deadline_stays_within_the_fence_and_is_zeroed_first() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     for _ in 0..300 {
         cluster.run(10);
         let published = cluster.replica(1).serve_until();
@@ -160,7 +146,7 @@ fn the_published_deadline_stays_within_the_fence_and_is_zeroed_first() {
 
 #[test]
 fn a_suspended_leader_serves_only_after_it_is_resumed() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.with_replica(1, |r, now, out| r.suspend_serving(now, true, out));
     cluster.run(100);
     assert!(cluster.serving().is_empty());
@@ -171,7 +157,7 @@ fn a_suspended_leader_serves_only_after_it_is_resumed() {
 
 #[test]
 fn a_poisoned_wal_releases_and_persists_nothing_more() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.take_effects(1);
     cluster.with_replica(1, |r, now, out| r.on_wal_failed(now, out));
     let effects = cluster.take_effects(1);
@@ -186,7 +172,7 @@ fn a_poisoned_wal_releases_and_persists_nothing_more() {
 
 #[test]
 fn a_deposed_leaders_term_is_released_too() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     let term = cluster.replica(1).term();
     cluster.isolate(1);
@@ -204,7 +190,7 @@ fn a_deposed_leaders_term_is_released_too() {
 
 #[test]
 fn leader_silence_and_a_broken_connection_are_reported_at_once() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     cluster.take_effects(2);
     cluster.with_replica(2, |r, now, out| r.on_peer_disconnected(now, ReplicaId(1), out));

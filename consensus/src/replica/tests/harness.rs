@@ -13,7 +13,6 @@ use raft::eraftpb::{Entry, EntryType, HardState, MessageType};
 
 use crate::effect::{Note, PersistWrite, ReplicaEffect};
 use crate::envelope::Envelope;
-use crate::policy::{Policy, Production};
 use crate::replica::{
     bootstrap, recover_log, Mode, ObserverLoss, Quarantine, QuiescentEffect, Replica, ReplicaConfig, SnapshotImage,
     META_KEY,
@@ -79,8 +78,8 @@ fn decode(data: &[u8]) -> StateMachine {
     text.lines().filter_map(line).collect()
 }
 
-pub(super) struct Node<P: Policy> {
-    pub(super) replica: Option<Replica<P>>,
+pub(super) struct Node {
+    pub(super) replica: Option<Replica>,
     pub(super) incarnation: u64,
     pub(super) disk: Disk,
     pub(super) unflushed: VecDeque<PersistWrite>,
@@ -93,12 +92,12 @@ pub(super) struct Node<P: Policy> {
     due: BootTime,
 }
 
-pub(super) struct Cluster<P: Policy = Production> {
+pub(super) struct Cluster {
     pub(super) now: BootTime,
     pub(super) mode: Mode,
     pub(super) observer_loss: ObserverLoss,
     pub(super) cache_bytes: usize,
-    pub(super) nodes: BTreeMap<u64, Node<P>>,
+    pub(super) nodes: BTreeMap<u64, Node>,
     pub(super) cut_links: BTreeSet<(u64, u64)>,
     pub(super) wire: VecDeque<Envelope>,
     /// Messages of this type are held in `intercepted` instead of being delivered.
@@ -114,7 +113,7 @@ pub(super) struct Cluster<P: Policy = Production> {
     size: u64,
 }
 
-impl<P: Policy> Cluster<P> {
+impl Cluster {
     pub(super) fn new(mode: Mode, size: u64) -> Self {
         let mut cluster = Self {
             // Long after the boot wait.
@@ -193,14 +192,14 @@ impl<P: Policy> Cluster<P> {
         node.unflushed.clear();
     }
 
-    pub(super) fn replica(&self, id: u64) -> &Replica<P> {
+    pub(super) fn replica(&self, id: u64) -> &Replica {
         self.nodes[&id].replica.as_ref().expect("the replica is running")
     }
 
     pub(super) fn with_replica<R>(
         &mut self,
         id: u64,
-        f: impl FnOnce(&mut Replica<P>, BootTime, &mut Vec<ReplicaEffect>) -> R,
+        f: impl FnOnce(&mut Replica, BootTime, &mut Vec<ReplicaEffect>) -> R,
     ) -> R {
         let now = self.now;
         let mut out = Vec::new();
@@ -478,7 +477,7 @@ impl<P: Policy> Cluster<P> {
 }
 
 /// Three replicas of a partition, the first one leading and serving under permit epoch 1.
-pub(super) fn cluster_with_leader<P: Policy>() -> Cluster<P> {
+pub(super) fn cluster_with_leader() -> Cluster {
     let mut cluster = Cluster::new(Mode::Governed, 3);
     cluster.permit(1, 1, &[], true);
     cluster.run_until("first leader serves", 1000, |c| c.serving() == [1]);

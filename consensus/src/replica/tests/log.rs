@@ -6,8 +6,8 @@ use raft::eraftpb::MessageType;
 
 use super::harness::{cluster_with_leader, Cluster};
 use crate::effect::ReplicaEffect;
-use crate::policy::{Policy, Production};
 use crate::replica::Mode;
+use crate::rule::Rule;
 
 fn dead(replica: u64) -> LeadershipEnd {
     LeadershipEnd::Dead { replica: ReplicaId(replica), incarnation: Incarnation(1) }
@@ -15,7 +15,7 @@ fn dead(replica: u64) -> LeadershipEnd {
 
 #[test]
 fn two_followers_commit_while_the_leaders_flush_is_stalled() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.nodes.get_mut(&1).unwrap().hold_flush = true;
     let (_, index) = cluster.propose(1, "a");
     assert_eq!(cluster.values(1), ["a"]);
@@ -26,18 +26,10 @@ fn two_followers_commit_while_the_leaders_flush_is_stalled() {
     assert_eq!(cluster.replica(1).persisted_index(), index);
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct AckBeforeFlush;
-impl Policy for AckBeforeFlush {
-    fn enforces(rule: crate::policy::Rule) -> bool {
-        rule != crate::policy::Rule::FlushBeforeAck
-    }
-}
-
 #[test]
 fn followers_that_have_not_flushed_do_not_count() {
-    fn commits<P: Policy>() -> bool {
-        let mut cluster = cluster_with_leader::<P>();
+    fn commits() -> bool {
+        let mut cluster = cluster_with_leader();
         for id in [2, 3] {
             cluster.nodes.get_mut(&id).unwrap().hold_flush = true;
         }
@@ -45,13 +37,14 @@ fn followers_that_have_not_flushed_do_not_count() {
         cluster.run(100);
         !cluster.values(1).is_empty()
     }
-    assert!(!commits::<Production>());
-    assert!(commits::<AckBeforeFlush>(), "the mutant must break this");
+    assert!(!commits());
+    let _disabled = Rule::FlushBeforeAck.disable();
+    assert!(commits(), "the mutant must break this");
 }
 
 #[test]
 fn an_unflushed_conflicting_suffix_is_overwritten() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.propose(1, "kept");
     cluster.run(300);
     cluster.nodes.get_mut(&3).unwrap().hold_flush = true;
@@ -78,7 +71,7 @@ fn an_unflushed_conflicting_suffix_is_overwritten() {
 
 #[test]
 fn a_follower_with_a_longer_unflushed_log_blocks_a_shorter_candidate() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.propose(1, "kept");
     cluster.run(300);
     cluster.cut_link(1, 2);
@@ -108,7 +101,7 @@ fn a_follower_with_a_longer_unflushed_log_blocks_a_shorter_candidate() {
 
 #[test]
 fn committed_entries_survive_a_restart_without_commit_index_writes() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     for n in 0..20 {
         cluster.propose(1, &format!("{n}"));
     }
@@ -131,7 +124,7 @@ fn committed_entries_survive_a_restart_without_commit_index_writes() {
 
 #[test]
 fn a_checkpoint_compacts_the_log_and_a_restart_resumes_from_it() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     for n in 0..10 {
         cluster.propose(1, &format!("{n}"));
     }
@@ -149,7 +142,7 @@ fn a_checkpoint_compacts_the_log_and_a_restart_resumes_from_it() {
 
 #[test]
 fn an_older_checkpoint_does_not_replace_a_newer_one() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.propose(1, "a");
     cluster.run(300);
     let old = cluster.replica(2).applied_index();
@@ -162,7 +155,7 @@ fn an_older_checkpoint_does_not_replace_a_newer_one() {
 
 #[test]
 fn a_follower_behind_the_cache_is_served_from_the_wal() {
-    let mut cluster = Cluster::<Production>::new(Mode::Governed, 3);
+    let mut cluster = Cluster::new(Mode::Governed, 3);
     cluster.cache_bytes = 0;
     for id in 1..=3 {
         cluster.crash(id);
@@ -184,8 +177,8 @@ fn a_follower_behind_the_cache_is_served_from_the_wal() {
 }
 
 /// Replica 3 misses a part of the log that is compacted meanwhile.
-fn behind() -> Cluster<Production> {
-    let mut cluster = cluster_with_leader::<Production>();
+fn behind() -> Cluster {
+    let mut cluster = cluster_with_leader();
     cluster.isolate(3);
     for n in 0..10 {
         cluster.propose(1, &format!("{n}"));
@@ -280,7 +273,7 @@ fn a_crash_before_a_snapshot_is_installed_keeps_the_old_log() {
 
 #[test]
 fn a_heartbeat_beyond_the_log_quarantines_instead_of_crashing() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.propose(1, "a");
     cluster.propose(1, "b");
     cluster.run(300);
@@ -303,7 +296,7 @@ fn a_heartbeat_beyond_the_log_quarantines_instead_of_crashing() {
 /// Break-glass made a shorter log authoritative.
 #[test]
 fn a_replica_whose_committed_entry_differs_from_the_leaders_is_quarantined() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.propose(1, "a");
     cluster.propose(1, "b");
     cluster.run(300);
@@ -328,7 +321,7 @@ fn a_replica_whose_committed_entry_differs_from_the_leaders_is_quarantined() {
 
 #[test]
 fn an_inconsistent_log_is_quarantined_at_start() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     for n in 0..5 {
         cluster.propose(1, &format!("{n}"));
     }
@@ -338,7 +331,7 @@ fn an_inconsistent_log_is_quarantined_at_start() {
     cluster.propose(1, "y");
     cluster.crash(2);
     let sound = cluster.nodes[&2].disk.clone();
-    let refused = |cluster: &mut Cluster<Production>, what: &str, f: &dyn Fn(&mut super::harness::Disk)| {
+    let refused = |cluster: &mut Cluster, what: &str, f: &dyn Fn(&mut super::harness::Disk)| {
         let mut disk = sound.clone();
         f(&mut disk);
         cluster.nodes.get_mut(&2).unwrap().disk = disk;
@@ -357,7 +350,7 @@ fn an_inconsistent_log_is_quarantined_at_start() {
 
 #[test]
 fn a_crash_loses_only_what_was_not_flushed() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.propose(1, "a");
     cluster.nodes.get_mut(&2).unwrap().hold_flush = true;
     cluster.propose(1, "b");
@@ -372,7 +365,7 @@ fn a_crash_loses_only_what_was_not_flushed() {
 
 #[test]
 fn a_follower_refuses_a_proposal_and_names_the_leader() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(300);
     let refused = cluster.with_replica(2, |r, now, out| r.propose(now, "x".into(), out));
     assert_eq!(refused, Err(crate::replica::ProposeError::NotLeader { leader: Some(ReplicaId(1)) }));

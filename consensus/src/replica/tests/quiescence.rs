@@ -4,7 +4,6 @@ use quorate_proto::control::{DiskSpace, ReplicaReport};
 use quorate_proto::time::BootTime;
 
 use super::harness::{cluster_with_leader, Cluster};
-use crate::policy::Production;
 use crate::replica::changes::ReportFlags;
 
 fn state(cluster: &Cluster) -> Vec<(ReplicaReport, ReportFlags, [BootTime; 3])> {
@@ -23,7 +22,7 @@ struct Pair([Cluster; 2]);
 
 impl Pair {
     fn new() -> Self {
-        let mut pair = Self([cluster_with_leader::<Production>(), cluster_with_leader::<Production>()]);
+        let mut pair = Self([cluster_with_leader(), cluster_with_leader()]);
         pair.both(|cluster| cluster.ticks_when_due = true);
         pair.0[1].full_path_only = true;
         pair
@@ -90,7 +89,7 @@ fn a_probed_follower_with_the_whole_log_becomes_quiescent() {
 
 #[test]
 fn a_disk_space_warning_takes_the_full_path() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.ticks_when_due = true;
     cluster.run(1_000);
     cluster.with_replica(2, |replica, _, _| replica.set_disk_space(DiskSpace::Full));

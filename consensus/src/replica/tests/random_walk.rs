@@ -9,8 +9,8 @@ use quorate_proto::ids::{Incarnation, ReplicaId, Term};
 
 use super::harness::Cluster;
 use crate::effect::ReplicaEffect;
-use crate::policy::{Policy, Production};
 use crate::replica::Mode;
+use crate::rule::Rule;
 
 struct Random(u64);
 
@@ -24,8 +24,8 @@ impl Random {
     }
 }
 
-struct Walk<P: Policy> {
-    cluster: Cluster<P>,
+struct Walk {
+    cluster: Cluster,
     random: Random,
     epoch: u64,
     ended: BTreeMap<u64, (Term, Incarnation)>,
@@ -35,7 +35,7 @@ struct Walk<P: Policy> {
     violations: usize,
 }
 
-impl<P: Policy> Walk<P> {
+impl Walk {
     fn new(seed: u64) -> Self {
         let mut cluster = Cluster::new(Mode::Governed, 3);
         cluster.cache_bytes = 200;
@@ -195,7 +195,7 @@ fn seeds(usual: u64) -> u64 {
 #[test]
 fn one_leader_serves_replicas_agree_and_the_cluster_recovers() {
     for seed in 0..seeds(40) {
-        let mut walk = Walk::<Production>::new(seed);
+        let mut walk = Walk::new(seed);
         walk.run(300);
         assert_eq!(walk.violations, 0, "seed {seed}");
         walk.heal(seed);
@@ -203,18 +203,11 @@ fn one_leader_serves_replicas_agree_and_the_cluster_recovers() {
 }
 
 /// The lease can hide bugs in the vote gate, so the rules must hold without it.
-#[derive(Clone, Copy, Debug, Default)]
-struct NoLease;
-impl Policy for NoLease {
-    fn enforces(rule: crate::policy::Rule) -> bool {
-        rule != crate::policy::Rule::Lease
-    }
-}
-
 #[test]
 fn at_most_one_leader_serves_even_without_leases() {
     for seed in 0..seeds(30) {
-        let mut walk = Walk::<NoLease>::new(seed + 5000);
+        let _disabled = Rule::Lease.disable();
+        let mut walk = Walk::new(seed + 5000);
         walk.run(300);
         assert_eq!(walk.violations, 0, "seed {seed}");
     }
@@ -223,25 +216,18 @@ fn at_most_one_leader_serves_even_without_leases() {
 #[test]
 fn the_same_seed_gives_the_same_run() {
     let trace = |seed| {
-        let mut walk = Walk::<Production>::new(seed);
+        let mut walk = Walk::new(seed);
         walk.run(200);
         (walk.agreed, walk.epoch, walk.cluster.now)
     };
     assert_eq!(trace(3), trace(3));
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct NoSilenceRule;
-impl Policy for NoSilenceRule {
-    fn enforces(rule: crate::policy::Rule) -> bool {
-        rule != crate::policy::Rule::LeaderSilence
-    }
-}
-
 #[test]
 fn two_leaders_serve_without_the_silence_rule() {
     let found = (0..60).any(|seed| {
-        let mut walk = Walk::<NoSilenceRule>::new(seed);
+        let _disabled = Rule::LeaderSilence.disable();
+        let mut walk = Walk::new(seed);
         walk.run(200);
         walk.violations > 0
     });

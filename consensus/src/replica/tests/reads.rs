@@ -4,12 +4,11 @@ use quorate_proto::control::LeadershipEnd;
 use quorate_proto::ids::ReplicaId;
 
 use super::harness::{cluster_with_leader, Cluster};
-use crate::policy::Production;
 use crate::replica::Mode;
 
 #[test]
 fn a_read_returns_the_commit_index_once_a_majority_confirms() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     let (_, index) = cluster.propose(1, "a");
     cluster.read(1, 1);
     assert_eq!(cluster.reads(1), [(1, Some(index.0))]);
@@ -24,7 +23,7 @@ fn a_read_returns_the_commit_index_once_a_majority_confirms() {
 
 #[test]
 fn many_reads_share_few_rounds() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(100);
     cluster.take_effects(1);
     for ticket in 0..100 {
@@ -37,7 +36,7 @@ fn many_reads_share_few_rounds() {
 
 #[test]
 fn a_term_change_fails_all_pending_reads() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(300);
     let term = cluster.replica(1).term();
     cluster.isolate(1);
@@ -52,7 +51,7 @@ fn a_term_change_fails_all_pending_reads() {
 
 #[test]
 fn a_read_before_the_leaders_own_no_op_waits_for_it() {
-    let mut cluster = Cluster::<Production>::new(Mode::Governed, 3);
+    let mut cluster = Cluster::new(Mode::Governed, 3);
     for id in 1..=3 {
         cluster.nodes.get_mut(&id).unwrap().hold_flush = false;
     }

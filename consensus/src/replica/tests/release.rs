@@ -6,11 +6,10 @@ use raft::eraftpb::MessageType;
 use super::election::{dead, released, vote_request};
 use super::harness::cluster_with_leader;
 use crate::effect::{Note, ReplicaEffect};
-use crate::policy::Production;
 
 #[test]
 fn releases_and_deaths_are_accepted_only_from_valid_sources() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     let term = cluster.replica(1).term();
     let mut gossip = vote_request(&cluster, 3, 2, MessageType::MsgHeartbeatResponse);
@@ -32,7 +31,7 @@ fn releases_and_deaths_are_accepted_only_from_valid_sources() {
 
 #[test]
 fn late_messages_from_a_dead_leader_are_dropped() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     cluster.intercept = Some(MessageType::MsgHeartbeat);
     cluster.run(300);
@@ -59,7 +58,7 @@ impl ContainsDropped for Vec<ReplicaEffect> {
 
 #[test]
 fn timeout_now_with_a_release_and_permit_elects_without_pre_vote() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     let term = cluster.replica(1).term();
     let permit = cluster.make_permit(2, 2, &[], false);

@@ -5,10 +5,9 @@ use quorate_proto::ids::{LogIndex, ReplicaId};
 
 use super::harness::Cluster;
 use crate::effect::ReplicaEffect;
-use crate::policy::Production;
 use crate::replica::Mode;
 
-fn elected(size: u64) -> Cluster<Production> {
+fn elected(size: u64) -> Cluster {
     let mut cluster = Cluster::new(Mode::SelfElecting, size);
     cluster.run_until("a leader", 5000, |c| c.leader().is_some());
     cluster

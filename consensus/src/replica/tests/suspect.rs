@@ -7,11 +7,10 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use super::election::{dead, released};
 use super::harness::{cluster_with_leader, Cluster, GROUP};
 use crate::envelope::Envelope;
-use crate::policy::Production;
 
 #[test]
 fn a_suspect_log_only_vetoes() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.run(500);
     cluster.crash(2);
     cluster.nodes.get_mut(&2).unwrap().suspect = true;
@@ -26,8 +25,8 @@ fn a_suspect_log_only_vetoes() {
 }
 
 /// The leader, replica 1, has crashed. Replica 2 has restarted with a suspect log.
-fn with_a_suspect_log() -> Cluster<Production> {
-    let mut cluster = cluster_with_leader::<Production>();
+fn with_a_suspect_log() -> Cluster {
+    let mut cluster = cluster_with_leader();
     cluster.propose(1, "a");
     cluster.run(500);
     cluster.crash(1);
@@ -52,7 +51,7 @@ fn a_partial_catch_up_does_not_clear_the_suspicion() {
         message.entries.push(Entry { index: at + 1, term: term.0, ..Entry::default() });
         Envelope { won_epoch: PermitEpoch(2), ..Envelope::new(GROUP, Incarnation(1), message) }
     };
-    let suspect_after = |cluster: &mut Cluster<Production>, envelope| {
+    let suspect_after = |cluster: &mut Cluster, envelope| {
         cluster.with_replica(2, |r, now, out| r.receive(now, envelope, out));
         cluster.run(50);
         cluster.replica(2).report(cluster.now).suspect_log
@@ -88,7 +87,7 @@ fn a_suspect_log_recovers_in_an_idle_partition() {
 
 #[test]
 fn a_suspect_log_recovers_only_under_a_newly_elected_leader() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.propose(1, "a");
     cluster.run(500);
     cluster.crash(2);
@@ -111,7 +110,7 @@ fn a_suspect_log_recovers_only_under_a_newly_elected_leader() {
 
 #[test]
 fn a_sole_survivor_leads_alone_and_logs_that_membership() {
-    let mut cluster = cluster_with_leader::<Production>();
+    let mut cluster = cluster_with_leader();
     cluster.propose(1, "kept");
     cluster.run(500);
     cluster.crash(1);

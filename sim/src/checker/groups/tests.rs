@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_consensus::directory::{ConsumerGroup, Member, Ownership, Subscription};
 use quorate_consensus::partition::{LogBounds, OffsetStore};
-use quorate_consensus::policy::Production;
 use quorate_proto::ids::TopicId;
 use quorate_proto::internal::offsets_operation::Kind;
 use quorate_proto::internal::OffsetsOperation;
@@ -43,7 +42,7 @@ fn different_stores_at_one_index_are_a_violation() {
     assert_eq!(stores.at(NOW, RaftGroupId(2), NodeId(2), LogIndex(5), &store), Ok(false));
     let operation = OffsetsOperation { kind: Some(Kind::HistoryBytes(7)), principal: String::new() };
     let log = LogBounds { low: Offset::ZERO, high: Offset::ZERO, time: LogTime::ZERO };
-    store.apply::<Production>(&operation, log).unwrap();
+    store.apply(&operation, log).unwrap();
     assert!(stores.at(NOW, RaftGroupId(2), NodeId(3), LogIndex(5), &store).is_err());
 }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_consensus::observer::event::AdminRequest;
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{LogIndex, RaftGroupId};
 use quorate_proto::time::LogTime;
 
@@ -34,7 +33,7 @@ impl Default for Clocks {
     }
 }
 
-impl<P: Policy> World<P> {
+impl World {
     /// Sets the offset of all observers' wall clocks. The flag says whether the new time is the true time.
     pub(crate) fn set_clocks(&mut self, seconds: i64, correct: bool) {
         let offset_us = seconds * 1_000_000;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_consensus::node::NodeEvent;
-use quorate_consensus::policy::{Policy, Rule};
+use quorate_consensus::rule::Rule;
 use quorate_proto::ids::{NodeId, RaftGroupId};
 use quorate_proto::time::BootTime;
 
@@ -16,7 +16,7 @@ const SCRUB_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Delay from a refused snapshot to the scrub on its sender.
 const SCRUB_AFTER_REFUSAL: Duration = Duration::from_millis(200);
 
-impl<P: Policy> World<P> {
+impl World {
     /// Corrupts a replica, unless another is already lost, suspect or corrupt. Two such replicas could leave no
     /// majority, which would need an operator (B2).
     pub(crate) fn corrupt(&mut self, id: NodeId, site: CorruptionSite, found: Duration) {
@@ -88,7 +88,7 @@ impl<P: Policy> World<P> {
 
     /// Returns true if the receiver refuses a snapshot because a file is corrupt. The sender then scrubs its data.
     pub(crate) fn refuses_snapshot(&mut self, from: NodeId, by: NodeId, snapshot: &SnapshotFiles) -> bool {
-        let refused = snapshot.segments.bad_checksum.is_some() && P::enforces(Rule::Checksums);
+        let refused = snapshot.segments.bad_checksum.is_some() && Rule::Checksums.is_enforced();
         if refused {
             self.coverage.count("corrupt snapshots refused");
             self.log(format_args!("node-{} refuses a snapshot: a file is corrupt", by.0));

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_consensus::observer::ObserverEvent;
-use quorate_consensus::policy::Policy;
 use quorate_proto::control::{ExitNotice, Hello, LockProof, SessionUp};
 use quorate_proto::ids::{NodeId, Ticket};
 
@@ -16,7 +15,7 @@ const MAX_RETRIES: u32 = 100;
 /// Attempt number that marks a late duplicate, which is not retried.
 const LATE_DUPLICATE: u32 = 1_000;
 
-impl<P: Policy> World<P> {
+impl World {
     /// Crashes a data node and schedules its restart. With `notice`, its supervisor sends an exit notice.
     pub(crate) fn exit(&mut self, id: NodeId, notice: bool, down: Duration) {
         let incarnation = self.nodes[&id].incarnation;

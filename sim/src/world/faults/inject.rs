@@ -5,7 +5,6 @@ use std::time::Duration;
 use quorate_consensus::node::NodeEvent;
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::observer::ObserverEvent;
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{Incarnation, NodeId, PartitionNo};
 
 use crate::checker::liveness::slow_links;
@@ -17,7 +16,7 @@ use crate::plan::{Fault, Target};
 use crate::world::observer::{host as observer_host, id_of};
 use crate::world::{Event, World, NODES, OBSERVERS, TOPIC};
 
-impl<P: Policy> World<P> {
+impl World {
     pub(super) fn resolve_target(&self, target: Target) -> Host {
         let leader = || {
             let serving = self.groups.first().and_then(|group| self.checkers.serving.holder(self.now, *group));
@@ -45,7 +44,7 @@ impl<P: Policy> World<P> {
                 NODES.into_iter().find(|node| !leads(*node)).map_or(follower(0), |node| Host::Node(node.0))
             }
             Target::ObserverLeader => {
-                let leading = |process: &crate::model::observer_node::Process<P>| process.core.is_leading();
+                let leading = |process: &crate::model::observer_node::Process| process.core.is_leading();
                 let found = self.observers.values().find(|o| o.process.as_ref().is_some_and(leading));
                 observer_host(found.map_or(OBSERVERS[0], |observer| observer.id))
             }
@@ -173,7 +172,7 @@ impl<P: Policy> World<P> {
             }),
             Fault::Wipe { target, down } => self.on_node(target, |world, id| {
                 // A second lost or suspect disk would leave no majority and need an operator (B2).
-                let unhealthy = |node: &DataNode<P>| node.suspect || node.disk.fail_next || node.lost;
+                let unhealthy = |node: &DataNode| node.suspect || node.disk.fail_next || node.lost;
                 if !world.has_lost_members() && !world.nodes.values().any(unhealthy) {
                     world.exit(id, true, down);
                     world.wipe(id);

@@ -6,7 +6,6 @@ use std::time::Duration;
 use quorate_consensus::directory::Directory;
 use quorate_consensus::observer::event::AdminRequest;
 use quorate_consensus::observer::ObserverCore;
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{NodeId, PartitionNo, RaftGroupId};
 use quorate_proto::time::BootTime;
 
@@ -25,7 +24,7 @@ pub(crate) struct Operator {
     rebuild_pending: bool,
 }
 
-impl<P: Policy> World<P> {
+impl World {
     /// All observers lose their disks at once (M5).
     pub(crate) fn lose_observers(&mut self, down: Duration) {
         self.coverage.count("directories lost");
@@ -125,7 +124,7 @@ impl<P: Policy> World<P> {
     }
 
     /// Plans a break-glass permit for the longest surviving log of the first partition that needs one.
-    fn plan_break_glass(&self, core: &ObserverCore<P>, clock: BootTime) -> Result<AdminRequest, &'static str> {
+    fn plan_break_glass(&self, core: &ObserverCore, clock: BootTime) -> Result<AdminRequest, &'static str> {
         for partition in (0..PARTITIONS).map(PartitionNo) {
             let Some(group) = self.group_of(partition) else { continue };
             let length = |id: &&NodeId| {
@@ -182,7 +181,7 @@ impl<P: Policy> World<P> {
 }
 
 /// Plans a rebuild. As the runbook says, waits for any unreachable node, which may have a newer directory.
-fn plan_rebuild<P: Policy>(core: &ObserverCore<P>, clock: BootTime) -> Result<AdminRequest, &'static str> {
+fn plan_rebuild(core: &ObserverCore, clock: BootTime) -> Result<AdminRequest, &'static str> {
     let preview = core.rebuild_plan(clock).map_err(|_| "rebuilds refused")?;
     if preview.effect.iter().any(|line| line.starts_with("not connected")) {
         return Err("rebuilds that wait for a node");

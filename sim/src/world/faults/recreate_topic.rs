@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_client::core::routes::TopicRoutes;
 use quorate_consensus::observer::event::AdminRequest;
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{OperationId, RaftGroupId};
 
 use crate::checker::delivery::topic_isolation;
@@ -14,7 +13,7 @@ use crate::world::{Event, World, TOPIC};
 /// Retry delay while no observer can produce a deletion plan.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-impl<P: Policy> World<P> {
+impl World {
     /// Adopts the topic's groups from an observer's directory if they are newer. Group IDs increase with creation time.
     pub(crate) fn learn_groups(&mut self, groups: &[RaftGroupId]) {
         if groups.first() <= self.groups.first() {

@@ -1,7 +1,6 @@
 //! The operator's requests to rebalance and to remove nodes, and the check that they end (protocol M6).
 
 use quorate_consensus::observer::event::AdminRequest;
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::NodeId;
 use quorate_proto::settings::LEADER_BALANCE_DELAY_S;
 
@@ -10,7 +9,7 @@ use crate::model::network::Host;
 use crate::plan::ScalingOperation;
 use crate::world::World;
 
-impl<P: Policy> World<P> {
+impl World {
     pub(super) fn scale(&mut self, operation: ScalingOperation) {
         let scale = |remove| AdminRequest::Scale { remove, planned_moves: 0 };
         let request = match operation {

@@ -8,7 +8,6 @@ use quorate_consensus::envelope::{Envelope, TrafficClass};
 use quorate_consensus::node::effect::{AppliedEntry, ObserverTarget, View};
 use quorate_consensus::node::{NodeEffect, NodeEvent};
 use quorate_consensus::partition::{KeyBlock, KeyLocation};
-use quorate_consensus::policy::Policy;
 use quorate_proto::control::DiskSpace;
 use quorate_proto::ids::{LogIndex, NodeId, Offset, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
@@ -24,7 +23,7 @@ use crate::model::storage::{encode_checkpoint, SnapshotFiles, CHECKPOINT};
 use crate::time::Instant;
 use crate::world::{Event, Message, World};
 
-impl<P: Policy> World<P> {
+impl World {
     pub(crate) fn execute(&mut self, id: NodeId, effects: Vec<NodeEffect>) {
         for effect in effects {
             if self.nodes[&id].process.is_none() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_consensus::effect::Note;
 use quorate_consensus::node::{NodeEffect, NodeEvent};
-use quorate_consensus::policy::{Policy, Rule};
+use quorate_consensus::rule::Rule;
 use quorate_proto::ids::{Incarnation, NodeId, RaftGroupId, Term, Ticket};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::MessageType;
@@ -28,7 +28,7 @@ enum EventKind {
     Other,
 }
 
-impl<P: Policy> World<P> {
+impl World {
     pub(crate) fn node_iteration(&mut self, id: NodeId, incarnation: Incarnation) {
         let now = self.now;
         // Limit the events per iteration. A resumed process may then handle an old response long before it learns of
@@ -64,7 +64,7 @@ impl<P: Policy> World<P> {
 
     /// Reads the clock, which must happen for every event (V2).
     fn clock(&self, id: NodeId, iteration: &Iteration) -> BootTime {
-        if P::enforces(Rule::ClockPerEvent) {
+        if Rule::ClockPerEvent.is_enforced() {
             self.nodes[&id].clock.read(self.now)
         } else {
             iteration.began

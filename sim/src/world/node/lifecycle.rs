@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use quorate_consensus::node::NodeEvent;
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{Incarnation, LogIndex, NodeId, Term};
 
 use crate::model::network::Host;
 use crate::time::Instant;
 use crate::world::{Event, World, OBSERVERS};
 
-impl<P: Policy> World<P> {
+impl World {
     pub(crate) fn node_start(&mut self, id: NodeId) {
         if self.nodes[&id].process.is_some() || self.nodes[&id].lost {
             return;

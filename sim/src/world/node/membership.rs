@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use quorate_consensus::directory::{Directory, Node, Partition};
 use quorate_consensus::observer::event::AdminRequest;
-use quorate_consensus::policy::Policy;
 use quorate_proto::control::{Assignment, ChangePhase, Role};
 use quorate_proto::ids::{Incarnation, LogIndex, NodeId, PartitionNo, RaftGroupId, ReplicaId, Term};
 
@@ -19,7 +18,7 @@ use crate::world::{Event, World, SPARE, TOPIC};
 /// A membership change that waited for a handoff completes within this time after it.
 const HANDOFF_GRACE: Duration = Duration::from_secs(2);
 
-impl<P: Policy> World<P> {
+impl World {
     /// Hosts a replica. One that replaces another on this node starts empty, and the old data is kept until it is
     /// promoted.
     pub(crate) fn opened(&mut self, id: NodeId, assignment: &Assignment) {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_consensus::policy::Policy;
 use quorate_proto::control::Retention;
 use quorate_proto::ids::{NodeId, RaftGroupId};
 
@@ -24,7 +23,7 @@ const FEW_KEYS: u32 = 40;
 const TRACE_BYTES: u64 = 1_024;
 const HALF_A_DAY: Duration = Duration::from_secs(12 * 3_600);
 
-impl<P: Policy> World<P> {
+impl World {
     /// Returns the retention settings of the run's topic.
     pub(crate) fn retention(&self) -> Retention {
         if let Some(tiering) = &self.plan.tiering {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use quorate_consensus::node::tiering::{JobFailure, JobResult, TieringJob};
 use quorate_consensus::node::NodeEvent;
 use quorate_consensus::partition::RemoteLog;
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{Incarnation, NodeId, Offset, RaftGroupId};
 use quorate_proto::internal::tiering_entry::Change;
 use quorate_proto::internal::{Extent, Page};
@@ -34,7 +33,7 @@ pub(crate) struct JobInFlight {
     fails: bool,
 }
 
-impl<P: Policy> World<P> {
+impl World {
     /// Returns true if the run's topic is recovered from the bucket.
     pub(crate) fn is_recovered(&self) -> bool {
         self.plan.tiering.as_ref().is_some_and(|tiering| tiering.recover_at.is_some())

@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use quorate_consensus::effect::PersistWrite;
 use quorate_consensus::node::NodeEvent;
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{Incarnation, LogIndex, NodeId, Offset, RaftGroupId, Term};
 
 use crate::model::disk::{Done, Job};
 use crate::model::network::Host;
 use crate::world::{Event, World};
 
-impl<P: Policy> World<P> {
+impl World {
     pub(crate) fn node_write(&mut self, id: NodeId, job: Job) {
         if let Job::Write(write) = &job {
             let PersistWrite { group, id: persist, entries, .. } = write;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_consensus::observer::event::AdminRequest;
-use quorate_consensus::policy::Policy;
 use quorate_proto::access::{AclRule, PolicyChange, Principal, ResourcePattern, Right};
 
 use crate::checker::observers::access_policy::INITIAL_ADMIN;
@@ -49,7 +48,7 @@ fn principal(name: &str) -> Principal {
     name.parse().expect("a principal")
 }
 
-impl<P: Policy> World<P> {
+impl World {
     /// Sends one or two concurrent changes, until the producers stop.
     pub(crate) fn change_access(&mut self) {
         let Some(workload) = self.access.as_mut().filter(|_| self.now < self.plan.stop) else { return };

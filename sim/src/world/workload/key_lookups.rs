@@ -10,7 +10,6 @@ use quorate_consensus::node::effect::KeyReport;
 use quorate_consensus::node::event::Resolve;
 use quorate_consensus::node::NodeEvent;
 use quorate_consensus::partition::KeyStatus;
-use quorate_consensus::policy::Policy;
 use quorate_proto::entry::{BatchMeta, KeyToResolve};
 use quorate_proto::hash::key_hash;
 use quorate_proto::ids::{NodeId, RaftGroupId, Ticket};
@@ -74,7 +73,7 @@ impl KeyRequests {
     }
 }
 
-impl<P: Policy> World<P> {
+impl World {
     /// Sends one request and schedules the next.
     pub(crate) fn look_up_key(&mut self) {
         if self.now >= self.plan.stop {

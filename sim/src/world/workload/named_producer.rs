@@ -8,7 +8,6 @@ use quorate_client::core::takeover::{Takeover, TakeoverRequest, TakeoverResponse
 use quorate_client::core::SourceProgress;
 use quorate_consensus::node::effect::ProducerReport;
 use quorate_consensus::node::NodeEvent;
-use quorate_consensus::policy::Policy;
 use quorate_proto::hash::named_producer;
 use quorate_proto::ids::{NodeId, PartitionNo, RaftGroupId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
@@ -51,7 +50,7 @@ pub(crate) struct Application {
     tickets: BTreeMap<(NodeId, Ticket), (u64, u64, RaftGroupId)>,
 }
 
-impl<P: Policy> World<P> {
+impl World {
     /// Kills the application. Its requests may still arrive, but the responses are dropped.
     pub(crate) fn kill_application(&mut self, down: Duration) {
         self.coverage.count("applications killed");

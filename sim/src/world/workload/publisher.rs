@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use quorate_client::core::effect::{DeliveryResult, Effect, RequestTag, Transmit};
 use quorate_client::core::routes::TopicRoutes;
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{NodeId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::Receipt;
@@ -30,7 +29,7 @@ const FINAL_SEND_INTERVAL: Duration = Duration::from_millis(15);
 /// Maximum pause between two records: during faults, and after recovery.
 const SEND_INTERVAL: (Duration, Duration) = (Duration::from_millis(60), Duration::from_millis(250));
 
-impl<P: Policy> World<P> {
+impl World {
     pub(crate) fn produce(&mut self) {
         if self.now < self.plan.stop {
             let quiet = self.plan.idle_intervals.iter().any(|(from, to)| (*from..*to).contains(&self.now));

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{NodeId, Offset, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 
@@ -13,7 +12,7 @@ use crate::world::{Event, Message, World};
 /// Maximum pause between two reads: during faults, and after recovery.
 const READ_INTERVAL: (Duration, Duration) = (Duration::from_millis(90), Duration::from_millis(400));
 
-impl<P: Policy> World<P> {
+impl World {
     /// Reads one partition's end offset from one node, and schedules the next read.
     pub(crate) fn read(&mut self) {
         if self.now >= self.plan.stop {

@@ -10,7 +10,6 @@ use super::{layout, Movers, LOOKAHEAD};
 use crate::arbiter::DecisionInputs;
 use crate::balance::{active_nodes, Move};
 use crate::observer::context::Context;
-use crate::policy::Policy;
 
 /// No handoff for balance begins while this many are in progress. Drains and pins keep most of their own limit.
 const MAX_CONCURRENT: usize = 4;
@@ -43,7 +42,7 @@ impl ImbalanceTimer {
 }
 
 /// Begins the handoffs that are possible now. Returns whether the leaders can become more even than they are.
-pub fn even_out<P: Policy>(ctx: &mut Context<'_, P>, movers: &mut Movers<'_>, leaving: &BTreeSet<NodeId>) -> bool {
+pub fn even_out(ctx: &mut Context<'_>, movers: &mut Movers<'_>, leaving: &BTreeSet<NodeId>) -> bool {
     let mut layout = layout(&ctx.inputs(), leaving, movers.handoffs, movers.repairs);
     let mut uneven = false;
     for Move { group, from, to } in std::iter::from_fn(|| layout.next_leader_move()).take(LOOKAHEAD) {

@@ -21,7 +21,7 @@ use crate::balance::{unavailable_node, Layout, Move};
 use crate::directory::{CommandKind, ScalingCommand, ScalingTask};
 use crate::observer::context::Context;
 use crate::observer::log::Pending;
-use crate::policy::{Policy, Rule};
+use crate::rule::Rule;
 
 /// A round plans this many moves beyond those that it may start, so that a few that must wait do not block the others.
 const LOOKAHEAD: usize = 16;
@@ -63,7 +63,7 @@ impl Scaler {
         self.proposed = self.proposed.saturating_sub(1);
     }
 
-    pub fn on_full_scan<P: Policy>(&mut self, ctx: &mut Context<'_, P>, movers: &mut Movers<'_>) {
+    pub fn on_full_scan(&mut self, ctx: &mut Context<'_>, movers: &mut Movers<'_>) {
         let Some(task) = ctx.directory().scaling().running().cloned() else {
             self.waits_for.clear();
             let delay = ctx.cfg.balancing.with(ctx.directory().settings()).leader_delay;
@@ -77,18 +77,13 @@ impl Scaler {
             return;
         }
         match self.advance(ctx, movers, &task) {
-            Some(waits_for) if P::enforces(Rule::ForgetOnlyEmpty) => self.waits_for = waits_for,
+            Some(waits_for) if Rule::ForgetOnlyEmpty.is_enforced() => self.waits_for = waits_for,
             _ => self.propose(ctx, ScalingCommand::Finish(task.id)),
         }
     }
 
     /// Starts what can be started. Returns what the task then waits for, or `None` if it is complete.
-    fn advance<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        movers: &mut Movers<'_>,
-        task: &ScalingTask,
-    ) -> Option<String> {
+    fn advance(&mut self, ctx: &mut Context<'_>, movers: &mut Movers<'_>, task: &ScalingTask) -> Option<String> {
         if let Some(node) = unavailable_node(&ctx.inputs()).filter(|_| task.leaving.is_empty()) {
             return Some(format!("{} to be available, or to be drained", ctx.directory().node_name(node)));
         }
@@ -114,12 +109,7 @@ impl Scaler {
     }
 
     /// Starts moves up to the limit. Returns what the moves wait for, or `None` if none is running or planned.
-    fn move_replicas<P: Policy>(
-        &mut self,
-        ctx: &mut Context<'_, P>,
-        movers: &Movers<'_>,
-        task: &ScalingTask,
-    ) -> Option<String> {
+    fn move_replicas(&mut self, ctx: &mut Context<'_>, movers: &Movers<'_>, task: &ScalingTask) -> Option<String> {
         let inputs = ctx.inputs();
         let running = inputs.directory.running_moves().count();
         let limit = ctx.cfg.balancing.with(inputs.directory.settings()).max_concurrent_moves;
@@ -146,7 +136,7 @@ impl Scaler {
         (in_progress > 0).then(|| format!("the moves in progress ({in_progress})")).or(obstacle)
     }
 
-    fn propose<P: Policy>(&mut self, ctx: &mut Context<'_, P>, command: ScalingCommand) {
+    fn propose(&mut self, ctx: &mut Context<'_>, command: ScalingCommand) {
         self.proposed += usize::from(ctx.propose(CommandKind::Scaling(command), Pending::Scaling));
     }
 }

@@ -7,7 +7,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quorate_consensus::partition::{KeyStatus, KeysOnDisk, Partition, PartitionLimits};
-use quorate_consensus::policy::Production;
 use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, Record};
 use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryView, KeyToResolve};
 use quorate_proto::hash::key_hash;
@@ -73,7 +72,7 @@ impl Node {
         let entry = EntryView::parse(entry.finish(LogTime(1_000))).unwrap();
         let old = self.state_machine.lookup_keys(&entry, &KeyIndexResults::new()).expect("they are new");
         let index = self.state_machine.applied().0.next();
-        let applied = self.state_machine.apply_as::<Production>(index, Term(2), &entry, &old).unwrap();
+        let applied = self.state_machine.apply_with_keys(index, Term(2), &entry, &old).unwrap();
         self.storage.append(GROUP, vec![applied.entry], &Arc::default());
         let table = self.state_machine.keys_to_spill(0).expect("all keys are spilled");
         self.index.put(GROUP, table);

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use quorate_client::core::start_at::StartAt;
 use quorate_consensus::node::OffsetsCall;
 use quorate_consensus::observer::event::AdminRequest;
-use quorate_consensus::policy::Policy;
 use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::v1;
@@ -23,7 +22,7 @@ const HARMLESS_ABSENCE: Duration = Duration::from_secs(1);
 /// How far a seek or a reset goes back at most, in records.
 const REWIND_MAX: u64 = 60;
 
-impl<P: Policy> World<P> {
+impl World {
     pub(super) fn on_group_action(&mut self, action: GroupAction) {
         self.log(format_args!("ACTION {action:?}"));
         let name = |group: &str| group.parse::<GroupName>().expect("a valid name");

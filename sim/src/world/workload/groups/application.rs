@@ -6,7 +6,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use quorate_client::core::group::{Delivery, GroupCore};
-use quorate_consensus::policy::Policy;
 use quorate_proto::refusal::{Reason, Refusal};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -46,7 +45,7 @@ impl Application {
     }
 }
 
-impl<P: Policy> World<P> {
+impl World {
     /// Finishes the deliveries that are due, and takes all new ones.
     pub(super) fn run_application(&mut self, member: &mut Member) {
         while member.exit.is_none() && member.application.deadline().is_some_and(|at| at <= self.now) {

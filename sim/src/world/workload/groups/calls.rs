@@ -8,7 +8,6 @@ use quorate_client::core::group::{Request, RequestId, Response};
 use quorate_client::core::leader_tracker::RetryClass;
 use quorate_client::core::start_at::StartAt;
 use quorate_consensus::node::{NodeEvent, OffsetsCall, OffsetsReport, OffsetsRequest, OffsetsResponse};
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{GroupEpoch, MemberId, NodeId, Offset, RaftGroupId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
@@ -76,7 +75,7 @@ fn refusal(reason: Reason, what: &str) -> Refusal {
 }
 
 /// The member's side.
-impl<P: Policy> World<P> {
+impl World {
     pub(super) fn start_call(&mut self, member: &mut Member, id: RequestId, request: Request) {
         let (cursor, claim) = (member.cursor(id.partition), member.claim(id.partition));
         match &request {
@@ -197,7 +196,7 @@ impl<P: Policy> World<P> {
 }
 
 /// The node's side.
-impl<P: Policy> World<P> {
+impl World {
     pub(super) fn serve_call(&mut self, node: NodeId, call: Call) {
         let offsets_call = match &call.request {
             Request::Claim(claim) => OffsetsCall::Claim(claim.clone()),

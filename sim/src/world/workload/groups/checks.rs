@@ -1,6 +1,5 @@
 //! Passes the replicas' and the observers' state to the checkers of consumer groups.
 
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{NodeId, Offset};
 
 use crate::checker::groups::{delivery, Cursor};
@@ -8,7 +7,7 @@ use crate::checker::min_coverage;
 use crate::hosts::CONSUMER_GROUPS;
 use crate::world::{World, TOPIC};
 
-impl<P: Policy> World<P> {
+impl World {
     /// Checks the replicas on a node whose applied index has changed.
     pub(crate) fn check_offset_stores(&mut self, id: NodeId) {
         let Some((plan, process)) = self.plan.consumers.as_ref().zip(self.nodes[&id].process.as_ref()) else { return };

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_client::core::group::StreamId;
 use quorate_consensus::observer::{GroupEvent, GroupEventKind, ObserverEvent};
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{GroupEpoch, NodeId, PartitionNo, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::{self, join_response::Kind};
@@ -28,7 +27,7 @@ pub(crate) enum JoinMessage {
     Response(Box<v1::JoinResponse>),
 }
 
-impl<P: Policy> World<P> {
+impl World {
     pub(super) fn open_join_stream(&mut self, member: &mut Member, stream: StreamId, observer: NodeId) {
         let id = self.fresh_id();
         member.streams.insert(stream, id);

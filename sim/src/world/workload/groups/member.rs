@@ -7,7 +7,6 @@ use std::time::Duration;
 use quorate_client::core::group::{Effect, GroupConfig, GroupCore, GroupEvent, Response, StreamId};
 use quorate_client::core::routes::TopicRoutes;
 use quorate_client::core::start_at::StartAt;
-use quorate_consensus::policy::Policy;
 use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{ClusterId, GroupEpoch, MemberId, NodeId, PartitionNo};
 use quorate_proto::refusal::Refusal;
@@ -101,7 +100,7 @@ impl Member {
     }
 }
 
-impl<P: Policy> World<P> {
+impl World {
     pub(super) fn member_host(&mut self, host: u64) -> &mut MemberHost {
         self.consumers.hosts.get_mut(&host).expect("member hosts are fixed")
     }

@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_client::core::group::Response;
-use quorate_consensus::policy::Policy;
 use quorate_proto::ids::{LogIndex, NodeId, Offset, RaftGroupId};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
@@ -56,7 +55,7 @@ pub(crate) struct GroupWorkload {
     due: BTreeMap<RaftGroupId, Offset>,
 }
 
-impl<P: Policy> World<P> {
+impl World {
     /// Schedules the members and the plan's actions.
     pub(crate) fn set_up_consumers(&mut self) {
         let Some(plan) = self.plan.consumers.clone() else { return };

@@ -1,8 +1,12 @@
 //! Switches for the simulator's mutants, each of which breaks one protocol rule.
 //!
-//! They are types and not Cargo features, because feature unification would build them into the server.
+//! They exist only in builds with debug assertions. A Cargo feature would not do, because feature unification could
+//! build it into a release.
 
-use std::fmt::Debug;
+#[cfg(debug_assertions)]
+thread_local! {
+    static DISABLED: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
+}
 
 /// A rule that a mutant can disable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -111,17 +115,38 @@ pub enum Rule {
     SweepSparesNewer,
 }
 
-/// Decides which rules are enforced. [`Production`] enforces all of them.
-pub trait Policy: Copy + Debug + Default + Send + 'static {
-    /// False only in a mutant.
+impl Rule {
+    /// False only in a mutant. In a release build, this is the constant `true`.
     #[must_use]
     #[inline]
-    fn enforces(_rule: Rule) -> bool {
+    pub fn is_enforced(self) -> bool {
+        #[cfg(debug_assertions)]
+        if DISABLED.get() == Some(self) {
+            return false;
+        }
         true
+    }
+
+    /// Disables this rule on the current thread until the result is dropped. Only tests and the simulator call it.
+    ///
+    /// # Panics
+    /// In a build without debug assertions.
+    pub fn disable(self) -> DisabledRule {
+        #[cfg(debug_assertions)]
+        DISABLED.set(Some(self));
+        assert!(!self.is_enforced(), "mutants need debug assertions: build with `--profile sim`");
+        DisabledRule(())
     }
 }
 
-/// Enforces every rule.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Production;
-impl Policy for Production {}
+/// Enforces the rule again when it is dropped.
+#[derive(Debug)]
+#[must_use]
+pub struct DisabledRule(());
+
+impl Drop for DisabledRule {
+    fn drop(&mut self) {
+        #[cfg(debug_assertions)]
+        DISABLED.set(None);
+    }
+}
