@@ -8,7 +8,7 @@ const INLINE: usize = 3;
 /// A vector sorted by key. A node reads thousands of these per second, each with a cold cache, so a pointer to a tree
 /// node would cost more than the lookup.
 #[derive(Clone, Debug)]
-pub(crate) struct SmallMap<K, V>(SmallVec<[(K, V); INLINE]>);
+pub struct SmallMap<K, V>(SmallVec<[(K, V); INLINE]>);
 
 impl<K, V> Default for SmallMap<K, V> {
     fn default() -> Self {
@@ -17,12 +17,12 @@ impl<K, V> Default for SmallMap<K, V> {
 }
 
 impl<K: Ord + Copy, V: Copy> SmallMap<K, V> {
-    pub(crate) fn get(&self, key: K) -> Option<V> {
+    pub fn get(&self, key: K) -> Option<V> {
         self.iter().find(|(existing, _)| *existing == key).map(|(_, value)| value)
     }
 
     /// The value of `key`, after inserting `first` if it had none.
-    pub(crate) fn entry(&mut self, key: K, first: V) -> &mut V {
+    pub fn entry(&mut self, key: K, first: V) -> &mut V {
         let at = self.0.partition_point(|(existing, _)| *existing < key);
         if self.0.get(at).is_none_or(|(existing, _)| *existing != key) {
             self.0.insert(at, (key, first));
@@ -30,16 +30,16 @@ impl<K: Ord + Copy, V: Copy> SmallMap<K, V> {
         &mut self.0[at].1
     }
 
-    pub(crate) fn insert(&mut self, key: K, value: V) {
+    pub fn insert(&mut self, key: K, value: V) {
         *self.entry(key, value) = value;
     }
 
-    pub(crate) fn retain(&mut self, keep: impl Fn(V) -> bool) {
+    pub fn retain(&mut self, keep: impl Fn(V) -> bool) {
         self.0.retain(|(_, value)| keep(*value));
     }
 
     /// In key order.
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (K, V)> + '_ {
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (K, V)> + '_ {
         self.0.iter().copied()
     }
 }

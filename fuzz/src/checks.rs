@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_consensus::directory::Directory;
-use quorate_consensus::partition::Partition;
+use quorate_node_core::partition::Partition;
 use quorate_proto::batch::{stored_len, StoredBatchView};
 use quorate_proto::ids::Offset;
 

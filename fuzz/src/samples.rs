@@ -7,7 +7,7 @@ use quorate_consensus::directory::{
     CommandKind, Death, Directory, DirectoryCommand, GroupChange, GroupCommand, Lease, Member, MemberUpdate,
     TopicCommand,
 };
-use quorate_consensus::partition::{AppliedEntry, Partition};
+use quorate_node_core::partition::{AppliedEntry, Partition};
 use quorate_proto::access::{PasswordVerifiers, PolicyChange, ScramVerifier};
 use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, Codec, Record};
 use quorate_proto::control::{ChangePhase, Hello, LeadershipEnd, LockProof, Permit, PermitKind, Retention};

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_consensus::observer::Balancing;
 use quorate_consensus::space::DiskThresholds;
 use quorate_consensus::timing::Timing;
 use quorate_host::config::{LoadedTls, TlsSettings};
@@ -12,6 +11,7 @@ use quorate_host::security::{JwtSettings, Security};
 use quorate_host::space::Disks;
 use quorate_host::telemetry::LogFormat;
 use quorate_host::tls::Identity;
+use quorate_observer_core::observer::Balancing;
 use quorate_proto::access::Principal;
 use quorate_proto::address::check_address;
 use quorate_proto::ids::{ClusterId, NodeId};
@@ -130,7 +130,7 @@ impl Default for ObserverConfig {
             log_file: None,
             log_filter: String::from("info"),
             log_format: LogFormat::Text,
-            snapshot_entries: quorate_consensus::observer::SNAPSHOT_ENTRIES,
+            snapshot_entries: quorate_observer_core::observer::SNAPSHOT_ENTRIES,
             disk_soft_bytes: thresholds.soft_bytes,
             disk_hard_bytes: thresholds.hard_bytes,
             disk_soft_inodes: thresholds.soft_inodes,

@@ -1,8 +1,8 @@
 //! The events in the mailbox of the observer's event loop.
 
-use quorate_consensus::observer::event::{AdminRequest, Caller};
-use quorate_consensus::observer::{ObserverCore, ObserverEvent};
 use quorate_host::wal::WalNotice;
+use quorate_observer_core::observer::event::{AdminRequest, Caller};
+use quorate_observer_core::observer::{ObserverCore, ObserverEvent};
 use quorate_proto::control::ExitNotice;
 use quorate_proto::ids::Ticket;
 use quorate_proto::internal;

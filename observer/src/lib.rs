@@ -1,4 +1,4 @@
-//! The observer process: the shell around [`quorate_consensus::observer`]. [`run_observer`] is its entry point.
+//! The observer process: the shell around [`quorate_observer_core::observer`]. [`run_observer`] is its entry point.
 //!
 //! - `node`: start, event loop and shutdown. `event`: the contents of its mailbox.
 //! - [`services`]: the gRPC services `Directory`, `Admin` and `Session`.

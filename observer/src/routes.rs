@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_consensus::directory::{Directory, Route, Topic};
-use quorate_consensus::observer::ObserverCore;
+use quorate_observer_core::observer::ObserverCore;
 use quorate_proto::access::{AccessPolicy, Principal, Resource, Right};
 use quorate_proto::ids::{NodeId, TopicId};
 use quorate_proto::refusal::Refusal;

@@ -1,4 +1,4 @@
-//! The data node: the shell around [`quorate_consensus::node`], with its storage and its client interface.
+//! The data node: the shell around [`quorate_node_core::node`], with its storage and its client interface.
 //!
 //! | module | role |
 //! |---|---|

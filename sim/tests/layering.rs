@@ -12,15 +12,26 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("quorate-proto", &[]),
     ("quorate-tls", &["quorate-proto"]),
     ("quorate-consensus", &["quorate-proto"]),
+    ("quorate-node-core", &["quorate-consensus", "quorate-proto"]),
+    ("quorate-observer-core", &["quorate-consensus", "quorate-proto"]),
     ("quorate-host", &["quorate-consensus", "quorate-tls", "quorate-proto"]),
     ("quorate-bucket", &["quorate-proto"]),
-    ("quorate-server", &["quorate-bucket", "quorate-host", "quorate-consensus", "quorate-tls", "quorate-proto"]),
-    ("quorate-observer", &["quorate-host", "quorate-consensus", "quorate-tls", "quorate-proto"]),
+    (
+        "quorate-server",
+        &["quorate-node-core", "quorate-bucket", "quorate-host", "quorate-consensus", "quorate-tls", "quorate-proto"],
+    ),
+    (
+        "quorate-observer",
+        &["quorate-observer-core", "quorate-host", "quorate-consensus", "quorate-tls", "quorate-proto"],
+    ),
     ("quorate-kafka", &["quorate-server", "quorate-host", "quorate-proto"]),
     ("quorate-client", &["quorate-tls", "quorate-proto"]),
     ("quorate-chaos", &["quorate-bucket", "quorate-client", "quorate-tls", "quorate-proto"]),
     ("quorate-console", &["quorate-chaos", "quorate-client", "quorate-host", "quorate-proto"]),
-    ("quorate-sim", &["quorate-consensus", "quorate-client", "quorate-proto"]),
+    (
+        "quorate-sim",
+        &["quorate-node-core", "quorate-observer-core", "quorate-consensus", "quorate-client", "quorate-proto"],
+    ),
     (
         "quorate",
         &[
@@ -39,10 +50,14 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
 ];
 
+const NOT_IN_CORES: &[&str] = &["tokio", "tonic", "futures", "raft-engine", "sled", "rand", "rustix"];
+
 /// Crates that must not have these in their own, non-optional dependencies.
 const NEVER: &[(&str, &[&str])] = &[
     ("quorate-proto", &["tokio", "raft", "raft-engine", "sled"]),
-    ("quorate-consensus", &["tokio", "tonic", "futures", "raft-engine", "sled", "rand", "rustix"]),
+    ("quorate-consensus", NOT_IN_CORES),
+    ("quorate-node-core", NOT_IN_CORES),
+    ("quorate-observer-core", NOT_IN_CORES),
     ("quorate-client", &["tokio", "tonic", "futures", "raft", "raft-engine", "sled"]),
     ("quorate-sim", &["tokio", "tonic", "raft-engine", "sled"]),
     ("quorate-chaos", &["raft", "raft-engine", "sled"]),
@@ -65,7 +80,7 @@ const IMPURE: &[&str] = &[
 ];
 
 /// Pure source folders.
-const PURE: &[&str] = &["consensus/src", "client-sdk/src/core"];
+const PURE: &[&str] = &["consensus/src", "node-core/src", "observer-core/src", "client-sdk/src/core"];
 
 /// The part of `cargo metadata` that these tests read.
 #[derive(Deserialize)]

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use quorate_consensus::observer::{self as core_of, ObserverCore, ObserverEvent, StartError};
 use quorate_host::clock::{Clock, OffsetClock, SystemClock};
 use quorate_host::data_dir::{DataDir, NodeKind};
 use quorate_host::event_loop::{mailbox, Mailbox};
@@ -14,6 +13,7 @@ use quorate_host::space::DiskSpaceSampler;
 use quorate_host::tls::NodeTls;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
 use quorate_host::wal::{NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalListener, WalProfile};
+use quorate_observer_core::observer::{self as core_of, ObserverCore, ObserverEvent, StartError};
 use quorate_proto::control::{LogIntegrity, ObserverInfo};
 use quorate_proto::ids::{LogIndex, NodeId, RaftGroupId, Ticket};
 use quorate_proto::time::BootTime;

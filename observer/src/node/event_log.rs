@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_consensus::directory::Directory;
-use quorate_consensus::observer::{GroupEvent, GroupEventKind, RemovalCause};
+use quorate_observer_core::observer::{GroupEvent, GroupEventKind, RemovalCause};
 use quorate_proto::ids::{Incarnation, NodeId};
 use quorate_proto::v1::{AuditChain, Failover};
 

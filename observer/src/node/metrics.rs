@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use metrics::{counter, gauge, histogram, Counter, Gauge, Unit};
 use quorate_consensus::directory::ConsumerGroups;
-use quorate_consensus::observer::{GroupEventKind, ObserverCore};
 use quorate_host::telemetry::{Metric, MetricKind};
+use quorate_observer_core::observer::{GroupEventKind, ObserverCore};
 use quorate_proto::groups::GroupName;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1::Failover;

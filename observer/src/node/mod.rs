@@ -19,7 +19,6 @@ mod shell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::observer::ObserverEvent;
 use quorate_host::config::{EffectiveConfig, LoadedConfig};
 use quorate_host::event_loop;
 use quorate_host::listen;
@@ -28,6 +27,7 @@ use quorate_host::space::raise_open_file_limit;
 use quorate_host::telemetry::{self, LogTarget};
 use quorate_host::tls::NodeTls;
 use quorate_host::wal::install_abort_hook;
+use quorate_observer_core::observer::ObserverEvent;
 use tokio::sync::watch;
 
 use crate::config::ObserverConfig;

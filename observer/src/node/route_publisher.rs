@@ -1,6 +1,6 @@
 //! Pushes route changes to the clients that watch them, and logs the changes for operators.
 
-use quorate_consensus::observer::ObserverCore;
+use quorate_observer_core::observer::ObserverCore;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;

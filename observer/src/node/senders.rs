@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::sync::Weak;
 
 use quorate_consensus::envelope::TrafficClass;
-use quorate_consensus::observer::{replica_of, ObserverEvent};
 use quorate_host::event_loop::MailboxSender;
 use quorate_host::net::log_impersonation;
 use quorate_host::transport::{Envelopes, PeerSink};
 use quorate_host::wal::{exit_on_hang, exit_on_poison, Wal, WalListener, WalNotice};
+use quorate_observer_core::observer::{replica_of, ObserverEvent};
 use quorate_proto::control::LastHeard;
 use quorate_proto::ids::NodeId;
 

@@ -8,12 +8,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::observer::{ObserverCore, ObserverEffect, ObserverEvent};
 use quorate_host::clock::Clock;
 use quorate_host::event_loop::EventHandler;
 use quorate_host::space::DiskSpaceSampler;
 use quorate_host::transport::Transport;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
+use quorate_observer_core::observer::{ObserverCore, ObserverEffect, ObserverEvent};
 use quorate_proto::control::{DiskSpace, LogIntegrity, SessionDown};
 use quorate_proto::ids::{DirectoryVersion, Incarnation, NodeId, Ticket};
 use quorate_proto::internal;

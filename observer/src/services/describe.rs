@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::arbiter::ReceivedReport;
 use quorate_consensus::directory::{Node, Partition, Topic};
-use quorate_consensus::observer::ObserverCore;
 use quorate_host::security::Access;
+use quorate_observer_core::arbiter::ReceivedReport;
+use quorate_observer_core::observer::ObserverCore;
 use quorate_proto::control::{DiskSpace, LogIntegrity, ObserverInfo, Role};
 use quorate_proto::ids::{NodeId, PartitionNo, ReplicaId, Term};
 use quorate_proto::time::BootTime;

@@ -3,10 +3,10 @@
 use std::pin::Pin;
 
 use bytes::Bytes;
-use quorate_consensus::observer::event::AdminRequest;
-use quorate_consensus::observer::ObserverCore;
 use quorate_host::config::EffectiveConfig;
 use quorate_host::security::Access;
+use quorate_observer_core::observer::event::AdminRequest;
+use quorate_observer_core::observer::ObserverCore;
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::ids::{ClusterId, OperationId, PartitionNo, TaskId};
 use quorate_proto::names::TopicName;
@@ -165,7 +165,7 @@ impl DirectoryService {
         let (topic, partition) = (full_name(&topic)?, PartitionNo(partition));
         let request = AdminRequest::ReplaceReplica { topic: topic.clone(), partition, from, to };
         self.admin_idempotent(&access, &operation_id, &topic, request).await?;
-        let query = move |core: &quorate_consensus::observer::ObserverCore, now| {
+        let query = move |core: &quorate_observer_core::observer::ObserverCore, now| {
             let directory = core.directory();
             let group = directory.topic_by_name(&topic)?.groups.get(usize::try_from(partition.get()).ok()?)?;
             let newest = directory.tasks().rev().find(|task| task.group == *group)?;
@@ -183,7 +183,7 @@ impl DirectoryService {
         let v1::BreakGlassRequest { topic, partition, node, plan } = request;
         let (topic, partition) = (full_name(&topic)?, PartitionNo(partition));
         if plan.is_empty() {
-            let query = move |core: &quorate_consensus::observer::ObserverCore, now| {
+            let query = move |core: &quorate_observer_core::observer::ObserverCore, now| {
                 core.break_glass_plan(now, (&topic, partition), &node)
             };
             let plan = self.core.query(move |core, _, now| query(core, now)).await??;

@@ -1,10 +1,10 @@
 //! The `Explain` call behind `quorate why`.
 
 use quorate_consensus::directory::{Partition, Topic};
-use quorate_consensus::observer::ObserverCore;
 use quorate_consensus::runbook::Runbook;
-use quorate_consensus::why::{observer_remarks, Diagnosis, Explanation, Remark};
 use quorate_host::security::Access;
+use quorate_observer_core::observer::ObserverCore;
+use quorate_observer_core::why::{observer_remarks, Diagnosis, Explanation, Remark};
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::ids::PartitionNo;
 use quorate_proto::time::BootTime;

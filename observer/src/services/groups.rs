@@ -4,9 +4,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures::{FutureExt as _, TryStreamExt as _};
-use quorate_consensus::observer::event::AdminRequest;
-use quorate_consensus::observer::ObserverEvent;
 use quorate_host::security::Access;
+use quorate_observer_core::observer::event::AdminRequest;
+use quorate_observer_core::observer::ObserverEvent;
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::groups::SESSION_TIMEOUT;
 use quorate_proto::ids::{OperationId, Ticket};

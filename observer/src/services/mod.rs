@@ -16,10 +16,10 @@ mod topics;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::observer::event::{AdminRequest, Caller};
-use quorate_consensus::observer::ObserverCore;
 use quorate_host::event_loop::MailboxSender;
 use quorate_host::security::Access;
+use quorate_observer_core::observer::event::{AdminRequest, Caller};
+use quorate_observer_core::observer::ObserverCore;
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;

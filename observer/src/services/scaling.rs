@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_consensus::balance::Preview;
-use quorate_consensus::observer::event::AdminRequest;
 use quorate_host::security::Access;
+use quorate_observer_core::balance::Preview;
+use quorate_observer_core::observer::event::AdminRequest;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 use tokio::sync::Mutex;

@@ -4,9 +4,9 @@
 
 use std::pin::Pin;
 
-use quorate_consensus::observer::ObserverEvent;
 use quorate_host::listen::ConnectionInfo;
 use quorate_host::tls::{Identity, Subject};
+use quorate_observer_core::observer::ObserverEvent;
 use quorate_proto::control::SessionUp;
 use quorate_proto::convert::exit_notice_from_wire;
 use quorate_proto::ids::{ClusterId, NodeId, Ticket};

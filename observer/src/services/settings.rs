@@ -1,8 +1,8 @@
 //! The call that changes a cluster setting. The core checks keys and numbers, and this file the syntax of text.
 
-use quorate_consensus::observer::event::AdminRequest;
 use quorate_host::security::Access;
 use quorate_host::telemetry::check_log_filter;
+use quorate_observer_core::observer::event::AdminRequest;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::settings::{self, LOG_FILTER, MIN_CLIENT_VERSION};
 use quorate_proto::v1;

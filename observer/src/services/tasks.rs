@@ -1,8 +1,8 @@
 //! Describes tasks to operators: membership changes, rebalances and removals of nodes.
 
 use quorate_consensus::directory::{ScalingTask, Task};
-use quorate_consensus::observer::ObserverCore;
 use quorate_host::security::Access;
+use quorate_observer_core::observer::ObserverCore;
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::control::ChangePhase;
 use quorate_proto::ids::{NodeId, ReplicaId, TaskId};

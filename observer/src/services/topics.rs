@@ -1,8 +1,8 @@
 //! The calls that create, alter, delete and restore topics.
 
 use quorate_consensus::directory::MAX_PARTITIONS;
-use quorate_consensus::observer::event::AdminRequest;
 use quorate_host::security::Access;
+use quorate_observer_core::observer::event::AdminRequest;
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::control::{Retention, RetentionChange};
 use quorate_proto::groups::{GroupName, TOPIC_GROUPS_MAX};

@@ -1,9 +1,9 @@
 //! The requests that the broker sends to the event loop, and their reply channels.
 
-use quorate_consensus::node::effect::{KeyReport, ProducerReport};
-use quorate_consensus::node::event::{Publish, Resolve};
-use quorate_consensus::node::{OffsetsReport, OffsetsRequest};
 use quorate_host::event_loop::MailboxSender;
+use quorate_node_core::node::effect::{KeyReport, ProducerReport};
+use quorate_node_core::node::event::{Publish, Resolve};
+use quorate_node_core::node::{OffsetsReport, OffsetsRequest};
 use quorate_proto::entry::KeyToResolve;
 use quorate_proto::ids::{Offset, ProducerId, RaftGroupId, Term};
 use quorate_proto::refusal::Refusal;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::node::effect::View;
+use quorate_node_core::node::effect::View;
 use quorate_proto::access::Right;
 use quorate_proto::batch::{BadBatch, Record, StoredBatchView, DESCRIPTOR_LEN, STORED_PREFIX_MAX};
 use quorate_proto::ids::{Offset, Term};

@@ -1,7 +1,7 @@
 //! The offsets of consumer groups, and the trace of a record (protocol G1, G2).
 
-use quorate_consensus::node::{OffsetsCall, OffsetsRequest, OffsetsResponse};
 use quorate_host::security::Access;
+use quorate_node_core::node::{OffsetsCall, OffsetsRequest, OffsetsResponse};
 use quorate_proto::access::{dead_letter_group, Resource, Right};
 use quorate_proto::groups::GroupName;
 use quorate_proto::ids::Ticket;

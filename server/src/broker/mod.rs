@@ -61,7 +61,7 @@ pub use fetch::{FetchFormat, FetchPayload, FetchRequest, FetchResponse, LogRecor
 pub use offsets::{ListedOffset, OffsetSpec};
 pub use outcome::{KeyOutcome, KeyQuery, ResolveRequest};
 pub use publish::{PublishRequest, Publisher, REQUEST_OVERHEAD};
-pub use quorate_consensus::node::effect::ProducerReport;
+pub use quorate_node_core::node::effect::ProducerReport;
 pub(crate) use refusals::{store_unavailable, unreadable};
 pub use request::{Caller, PartitionRef};
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::node::effect::KeyReport;
-use quorate_consensus::node::event::Resolve;
-use quorate_consensus::partition::KeyStatus;
+use quorate_node_core::node::effect::KeyReport;
+use quorate_node_core::node::event::Resolve;
+use quorate_node_core::partition::KeyStatus;
 use quorate_proto::access::Right;
 use quorate_proto::batch::StoredPrefix;
 use quorate_proto::entry::{BatchMeta, KeyToResolve};

@@ -1,6 +1,6 @@
 //! Producer lookup: a producer's epoch, next sequence and newest record in a partition (protocol I4).
 
-use quorate_consensus::node::effect::ProducerReport;
+use quorate_node_core::node::effect::ProducerReport;
 use quorate_proto::access::Right;
 use quorate_proto::ids::ProducerId;
 use quorate_proto::refusal::Refusal;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::node::event::Publish;
+use quorate_node_core::node::event::Publish;
 use quorate_proto::access::{Principal, Right};
 use quorate_proto::batch::{BadBatch, BatchView};
 use quorate_proto::hash::KeyHash;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_consensus::node::recovering_refusal;
 use quorate_host::security::Access;
+use quorate_node_core::node::recovering_refusal;
 use quorate_proto::control::Role;
 use quorate_proto::ids::NodeId;
 use quorate_proto::names::TopicName;

@@ -1,8 +1,8 @@
 //! Reads that reach below the local segments, into the object store.
 
 use quorate_bucket::BucketError;
-use quorate_consensus::partition::RemoteLog;
 use quorate_consensus::runbook::Runbook;
+use quorate_node_core::partition::RemoteLog;
 use quorate_proto::ids::Offset;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;

@@ -8,8 +8,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_bucket::{Bucket, BucketError};
-use quorate_consensus::node::tiering::TieringLimits;
-use quorate_consensus::node::NodeLimits;
 use quorate_consensus::space::DiskThresholds;
 use quorate_consensus::timing::Timing;
 use quorate_host::config::{LoadedTls, TlsSettings};
@@ -17,6 +15,8 @@ use quorate_host::security::{JwtSettings, Security};
 use quorate_host::space::Disks;
 use quorate_host::telemetry::LogFormat;
 use quorate_host::tls::Identity;
+use quorate_node_core::node::tiering::TieringLimits;
+use quorate_node_core::node::NodeLimits;
 use quorate_proto::address::check_address;
 use quorate_proto::ids::{ClusterId, NodeId};
 use quorate_proto::limits::IN_MEMORY_KEY_WINDOWS;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::partition::KeyStatus;
+use quorate_node_core::partition::KeyStatus;
 use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, ClientTime, Priority, Record};
 use quorate_proto::ids::{Offset, PartitionNo, ProducerEpoch, ProducerId, RaftGroupId, Sequence};
 use quorate_proto::refusal::{Reason, Refusal};

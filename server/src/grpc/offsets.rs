@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_consensus::node::{OffsetsCall, OffsetsResponse};
+use quorate_node_core::node::{OffsetsCall, OffsetsResponse};
 use quorate_proto::ids::Offset;
 use quorate_proto::status::status;
 use quorate_proto::v1::{self, offsets_server::Offsets};

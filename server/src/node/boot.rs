@@ -5,7 +5,6 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::node::{NodeConfig, NodeCore, NodeEvent};
 use quorate_consensus::replica::ObserverLoss;
 use quorate_host::clock::{Clock, SystemClock};
 use quorate_host::config::EffectiveConfig;
@@ -17,6 +16,7 @@ use quorate_host::security::Security;
 use quorate_host::space::DiskSpaceSampler;
 use quorate_host::tls::NodeTls;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
+use quorate_node_core::node::{NodeConfig, NodeCore, NodeEvent};
 use quorate_proto::control::{Hello, Shard};
 use quorate_proto::ids::{DirectoryVersion, NodeId};
 

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::Weak;
 
 use quorate_consensus::envelope::TrafficClass;
-use quorate_consensus::node::{NodeEffect, NodeEvent};
 use quorate_host::transport::{Envelopes, PeerSink};
 use quorate_host::wal::{exit_on_hang, exit_on_poison, Wal, WalListener, WalNotice};
+use quorate_node_core::node::{NodeEffect, NodeEvent};
 use quorate_proto::control::Shard;
 use quorate_proto::ids::{NodeId, RaftGroupId, ReplicaId};
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_consensus::node::{shards, NodeEvent};
 use quorate_host::event_loop::{mailbox, Mailbox, MailboxSender};
 use quorate_host::wal::WalNotice;
+use quorate_node_core::node::{shards, NodeEvent};
 use quorate_proto::control::Shard;
 use quorate_proto::ids::RaftGroupId;
 

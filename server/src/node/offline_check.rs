@@ -11,9 +11,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_consensus::effect::RecoveredLog;
-use quorate_consensus::node::stored::{decode_assignment, ASSIGNMENT};
 use quorate_host::data_dir::{Identity, NodeKind, OfflineDataDir};
 use quorate_host::wal::{inspect, log_files, verify_file, RecoveredGroup};
+use quorate_node_core::node::stored::{decode_assignment, ASSIGNMENT};
 use quorate_proto::batch::BatchView;
 use quorate_proto::entry::EntryView;
 use quorate_proto::ids::{Offset, RaftGroupId, ReplicaId};

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_consensus::node::stored::{decode_assignment, ASSIGNMENT};
-use quorate_consensus::node::{initial_members, NodeCore, NodeEffect};
 use quorate_consensus::replica::bootstrap;
 use quorate_host::clock::Clock;
 use quorate_host::data_dir::{DataDir, SinceLogCheck, LOG_CHECK_INTERRUPTED};
 use quorate_host::wal::{self, NoFaults, Recovered, RecoveredGroup, Wal, WalConfig, WalError, WalListener, WalProfile};
+use quorate_node_core::node::stored::{decode_assignment, ASSIGNMENT};
+use quorate_node_core::node::{initial_members, NodeCore, NodeEffect};
 use quorate_proto::control::{Assignment, Shard};
 use quorate_proto::ids::{Incarnation, LogIndex, RaftGroupId};
 

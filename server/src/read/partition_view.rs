@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use quorate_consensus::node::effect::{AppliedEntry, StoredBatch, View};
-use quorate_consensus::partition::RemoteLog;
+use quorate_node_core::node::effect::{AppliedEntry, StoredBatch, View};
+use quorate_node_core::partition::RemoteLog;
 use quorate_proto::control::{Assignment, Role};
 use quorate_proto::ids::{Offset, RaftGroupId, Term};
 use quorate_proto::time::BootTime;

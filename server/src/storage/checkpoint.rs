@@ -7,7 +7,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_consensus::partition::Digest;
+use quorate_node_core::partition::Digest;
 use quorate_proto::ids::{LogIndex, Offset, Term};
 
 use super::error::StorageError;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_consensus::node::effect::AppliedEntry;
-use quorate_consensus::partition::Digest;
+use quorate_node_core::node::effect::AppliedEntry;
+use quorate_node_core::partition::Digest;
 use quorate_proto::control::Shard;
 use quorate_proto::ids::{LogIndex, Offset, RaftGroupId, ReplicaId, Term};
 use quorate_proto::key_run::KeyRun;

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_consensus::partition::Digest;
+use quorate_node_core::partition::Digest;
 use quorate_proto::file_header::FileKind;
 use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::internal::{Extent, IndexPoint, ObjectIndex};

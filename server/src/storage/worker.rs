@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use quorate_consensus::node::retention::SegmentSurvey;
-use quorate_consensus::node::StateMachineImage;
 use quorate_host::space::is_resource_exhausted;
+use quorate_node_core::node::retention::SegmentSurvey;
+use quorate_node_core::node::StateMachineImage;
 use quorate_proto::control::Shard;
 use quorate_proto::ids::{LogIndex, RaftGroupId, ReplicaId};
 

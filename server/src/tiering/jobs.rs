@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_bucket::{BucketError, PartitionFolder};
-use quorate_consensus::node::tiering::{JobFailure, JobResult, Sweep, TieringJob};
 use quorate_host::copy_throttle::CopyThrottle;
+use quorate_node_core::node::tiering::{JobFailure, JobResult, Sweep, TieringJob};
 use quorate_proto::control::Role;
 use quorate_proto::ids::Offset;
 use quorate_proto::internal::tiering_entry::Change;

@@ -4,7 +4,7 @@
 //! the store stops neither publishes nor local reads.
 //!
 //! - `store`: the connection; `jobs`: executes what the leaders ask for, with `sweep`; `purge`: deletes purged topics.
-//! - The decisions are in `quorate_consensus::node::tiering`, and reads in [`crate::read::catch_up`].
+//! - The decisions are in `quorate_node_core::node::tiering`, and reads in [`crate::read::catch_up`].
 
 mod jobs;
 mod purge;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_bucket::{BucketError, PartitionFolder};
-use quorate_consensus::node::tiering::Sweep;
+use quorate_node_core::node::tiering::Sweep;
 use quorate_proto::ids::Offset;
 use quorate_proto::internal::Extent;
 use quorate_proto::tiering::{JobId, ObjectName};

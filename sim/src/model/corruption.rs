@@ -132,7 +132,7 @@ impl DataNode {
 
 #[cfg(test)]
 mod tests {
-    use quorate_consensus::node::effect::{AppliedEntry, StoredBatch};
+    use quorate_node_core::node::effect::{AppliedEntry, StoredBatch};
     use quorate_proto::ids::{Offset, Term};
     use quorate_proto::time::LogTime;
 

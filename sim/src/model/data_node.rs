@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::node::tiering::TieringLimits;
-use quorate_consensus::node::{stored, NodeConfig, NodeCore, NodeEffect, NodeLimits};
-use quorate_consensus::partition::RemoteLog;
 use quorate_consensus::replica::ObserverLoss;
 use quorate_consensus::timing::Timing;
+use quorate_node_core::node::tiering::TieringLimits;
+use quorate_node_core::node::{stored, NodeConfig, NodeCore, NodeEffect, NodeLimits};
+use quorate_node_core::partition::RemoteLog;
 use quorate_proto::control::{Hello, LockProof};
 use quorate_proto::ids::{ClusterId, DiskId, Incarnation, LogIndex, NodeId, RaftGroupId, ReplicaId, Term};
 use quorate_proto::time::BootTime;

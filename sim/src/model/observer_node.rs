@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_consensus::observer::{ObserverConfig, ObserverCore, ObserverEvent};
 use quorate_consensus::timing::Timing;
+use quorate_observer_core::observer::{ObserverConfig, ObserverCore, ObserverEvent};
 use quorate_proto::access::Principal;
 use quorate_proto::control::{LogIntegrity, ObserverInfo};
 use quorate_proto::ids::{ClusterId, DiskId, Incarnation, LogIndex, NodeId, RaftGroupId};

@@ -5,8 +5,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_consensus::node::{shards, NodeConfig, NodeCore, NodeEffect, NodeEvent, NodeStatus, PartitionStatus};
-use quorate_consensus::partition::{Digest, Partition};
+use quorate_node_core::node::{shards, NodeConfig, NodeCore, NodeEffect, NodeEvent, NodeStatus, PartitionStatus};
+use quorate_node_core::partition::{Digest, Partition};
 use quorate_proto::control::Shard;
 use quorate_proto::ids::{LogIndex, Offset, PermitEpoch, RaftGroupId, ReplicaId, Term};
 use quorate_proto::time::BootTime;

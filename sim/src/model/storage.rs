@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
-use quorate_consensus::node::effect::{AppliedEntry, StoredBatch};
-use quorate_consensus::node::retention::{ClosedSegment, SegmentSurvey, SURVEY_SEGMENTS_MAX};
-use quorate_consensus::node::StateMachineImage;
-use quorate_consensus::partition::{self, BlockId, KeyBlock, SortedKeys};
+use quorate_node_core::node::effect::{AppliedEntry, StoredBatch};
+use quorate_node_core::node::retention::{ClosedSegment, SegmentSurvey, SURVEY_SEGMENTS_MAX};
+use quorate_node_core::node::StateMachineImage;
+use quorate_node_core::partition::{self, BlockId, KeyBlock, SortedKeys};
 use quorate_proto::batch::StoredBatchView;
 use quorate_proto::ids::{LogIndex, Offset, Term};
 use quorate_proto::internal::{Extent, PartitionState};

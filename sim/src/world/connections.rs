@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_client::core::effect::RequestTag;
-use quorate_consensus::node::NodeEvent;
-use quorate_consensus::observer::ObserverEvent;
+use quorate_node_core::node::NodeEvent;
+use quorate_observer_core::observer::ObserverEvent;
 use quorate_proto::ids::{NodeId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 

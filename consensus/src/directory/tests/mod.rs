@@ -16,17 +16,6 @@ use quorate_proto::v1::{Failover, Reason};
 
 use super::*;
 
-impl Directory {
-    /// Creates a topic whose only partition is `group`, for the tests of other modules.
-    pub(crate) fn apply_test_topic(&mut self, group: RaftGroupId, _number: PartitionNo) {
-        let mut fixture = Fixture(std::mem::take(self));
-        fixture.cluster();
-        fixture.topic("default/t", 1);
-        *self = fixture.0;
-        assert!(self.partition(group).is_some());
-    }
-}
-
 struct Fixture(Directory);
 
 pub(crate) fn hello(node: u64, incarnation: u64) -> Hello {

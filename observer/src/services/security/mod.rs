@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_consensus::observer::event::AdminRequest;
 use quorate_host::security::{derive_verifiers, Access};
+use quorate_observer_core::observer::event::AdminRequest;
 use quorate_proto::access::{
     check_password, AccessPolicy, AclRule, PasswordVerifiers, PolicyChange, Principal, Resource, Right, RoleName,
     UserName,

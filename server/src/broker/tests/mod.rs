@@ -10,9 +10,9 @@ mod trace;
 use std::pin::pin;
 
 use bytes::Bytes;
-use quorate_consensus::node::effect::{AppliedEntry, StoredBatch, View};
 use quorate_host::clock::ManualClock;
 use quorate_host::event_loop::{mailbox, Mailbox};
+use quorate_node_core::node::effect::{AppliedEntry, StoredBatch, View};
 use quorate_proto::batch::{
     BatchBuilder, BatchIdentity, BatchOptions, BatchView, Origin, Record, StoredPrefix, Suppressed,
 };

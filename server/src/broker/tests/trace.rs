@@ -1,6 +1,6 @@
 //! The publication in a trace.
 
-use quorate_consensus::node::{OffsetsCall, OffsetsReport, OffsetsResponse};
+use quorate_node_core::node::{OffsetsCall, OffsetsReport, OffsetsResponse};
 use quorate_proto::v1;
 
 use super::*;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use metrics::{gauge, Gauge};
-use quorate_consensus::node::GroupLags;
 use quorate_host::telemetry::PartitionSeries;
+use quorate_node_core::node::GroupLags;
 use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::time::LogTime;

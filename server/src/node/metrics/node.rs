@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use metrics::{counter, gauge, histogram, Counter, Gauge, Histogram};
-use quorate_consensus::node::NodeStatus;
+use quorate_node_core::node::NodeStatus;
 use quorate_proto::control::{FailoverTimings, SessionUp};
 use quorate_proto::time::BootTime;
 

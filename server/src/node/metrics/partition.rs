@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use metrics::{counter, gauge, histogram, Counter, Gauge, Histogram, Label};
-use quorate_consensus::node::effect::View;
-use quorate_consensus::node::PartitionStatus;
 use quorate_host::telemetry::PartitionSeries;
+use quorate_node_core::node::effect::View;
+use quorate_node_core::node::PartitionStatus;
 use quorate_proto::control::{Assignment, Role};
 use quorate_proto::ids::ReplicaId;
 use quorate_proto::refusal::Refusal;

@@ -1,6 +1,6 @@
 //! When to refresh a partition's gauges. On a node with hundreds of partitions, idle ones are refreshed less often.
 
-use quorate_consensus::node::effect::View;
+use quorate_node_core::node::effect::View;
 
 /// Idle partitions that are refreshed per round, on average.
 const IDLE_PER_ROUND: usize = 200;

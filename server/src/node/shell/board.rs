@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_consensus::node::shards::LogTrust;
-use quorate_consensus::node::NodeStatus;
+use quorate_node_core::node::shards::LogTrust;
+use quorate_node_core::node::NodeStatus;
 use quorate_proto::control::Shard;
 use quorate_proto::time::BootTime;
 

@@ -2,8 +2,8 @@
 
 use quorate_consensus::effect::Note;
 use quorate_consensus::envelope::{Envelope, TrafficClass};
-use quorate_consensus::node::{NodeEffect, NodeEvent};
 use quorate_host::wal::WalRequest;
+use quorate_node_core::node::{NodeEffect, NodeEvent};
 use quorate_proto::control::OverloadLevel;
 use quorate_proto::ids::{NodeId, RaftGroupId};
 

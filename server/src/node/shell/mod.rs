@@ -36,11 +36,11 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::node::{shards, NodeCore, NodeEffect, NodeEvent};
 use quorate_host::clock::Clock;
 use quorate_host::event_loop::EventHandler;
 use quorate_host::transport::Transport;
 use quorate_host::wal::{Wal, WalNotice, WalRequest};
+use quorate_node_core::node::{shards, NodeCore, NodeEffect, NodeEvent};
 use quorate_proto::control::Shard;
 
 pub(super) use board::StatusBoard;

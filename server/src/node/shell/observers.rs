@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_consensus::node::effect::ObserverTarget;
-use quorate_consensus::node::NodeEvent;
 use quorate_host::listen::ConnectionUsage;
+use quorate_node_core::node::effect::ObserverTarget;
+use quorate_node_core::node::NodeEvent;
 use quorate_proto::control::{SessionDown, SessionUp};
 use quorate_proto::ids::NodeId;
 use quorate_proto::internal;

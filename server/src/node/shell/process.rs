@@ -3,11 +3,11 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use quorate_consensus::node::effect::ObserverTarget;
-use quorate_consensus::node::{NodeEffect, NodeEvent};
 use quorate_host::security::Security;
 use quorate_host::telemetry::report_readiness;
 use quorate_host::wal::Wal;
+use quorate_node_core::node::effect::ObserverTarget;
+use quorate_node_core::node::{NodeEffect, NodeEvent};
 use quorate_proto::control::SessionUp;
 use quorate_proto::time::BootTime;
 use tokio::sync::watch;

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_consensus::node::effect::{AppliedEntry, View};
-use quorate_consensus::node::{NodeCore, NodeEvent};
+use quorate_node_core::node::effect::{AppliedEntry, View};
+use quorate_node_core::node::{NodeCore, NodeEvent};
 use quorate_proto::control::Assignment;
 use quorate_proto::ids::{LogIndex, PersistId, RaftGroupId, ReplicaId, Term};
 use quorate_proto::time::BootTime;

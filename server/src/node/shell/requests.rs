@@ -7,8 +7,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use quorate_consensus::node::effect::{KeyReport, ProducerReport};
-use quorate_consensus::node::{NodeEvent, OffsetsReport};
+use quorate_node_core::node::effect::{KeyReport, ProducerReport};
+use quorate_node_core::node::{NodeEvent, OffsetsReport};
 use quorate_proto::ids::{Offset, RaftGroupId, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;

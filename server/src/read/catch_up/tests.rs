@@ -5,9 +5,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_consensus::node::effect::{AppliedEntry, StoredBatch};
 use quorate_host::clock::{ManualClock, SystemClock};
 use quorate_host::thread_io::disk_read_bytes;
+use quorate_node_core::node::effect::{AppliedEntry, StoredBatch};
 use quorate_proto::ids::{LogIndex, Offset, RaftGroupId, Term};
 use quorate_proto::time::{BootTime, LogTime};
 

@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use quorate_consensus::partition::Digest;
+use quorate_node_core::partition::Digest;
 use quorate_proto::file_header::FileKind;
 use quorate_proto::ids::Offset;
 use rustix::fs::{fadvise, Advice};

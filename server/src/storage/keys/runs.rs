@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_consensus::partition::{self, BlockName, KeyBlock};
+use quorate_node_core::partition::{self, BlockName, KeyBlock};
 use quorate_proto::file_header::FileKind;
 use quorate_proto::ids::{LogIndex, RaftGroupId};
 use quorate_proto::key_run::{BadKeyRun, KeyRun};

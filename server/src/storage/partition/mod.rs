@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorate_consensus::node::effect::AppliedEntry;
-use quorate_consensus::partition::Digest;
+use quorate_node_core::node::effect::AppliedEntry;
+use quorate_node_core::partition::Digest;
 use quorate_proto::ids::{LogIndex, Offset, RaftGroupId, Term};
 use quorate_proto::time::LogTime;
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_consensus::node::retention::{ClosedSegment, SegmentSurvey, SURVEY_SEGMENTS_MAX};
+use quorate_node_core::node::retention::{ClosedSegment, SegmentSurvey, SURVEY_SEGMENTS_MAX};
 use quorate_proto::ids::{LogIndex, Offset};
 use quorate_proto::time::LogTime;
 

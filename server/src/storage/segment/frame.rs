@@ -17,7 +17,7 @@
 //! ```
 //! The header and the body have separate checksums, so that an index can be built from the headers alone.
 
-use quorate_consensus::node::effect::AppliedEntry;
+use quorate_node_core::node::effect::AppliedEntry;
 use quorate_proto::ids::Offset;
 use quorate_proto::time::LogTime;
 

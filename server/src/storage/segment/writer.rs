@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_consensus::node::effect::AppliedEntry;
-use quorate_consensus::partition::Digest;
 use quorate_host::write_back;
+use quorate_node_core::node::effect::AppliedEntry;
+use quorate_node_core::partition::Digest;
 use quorate_proto::file_header::FileKind;
 use quorate_proto::ids::Offset;
 use quorate_proto::time::LogTime;

@@ -50,7 +50,7 @@ fn a_read_returns_whole_batches_within_its_limit_or_just_one() {
     let mut files = PartitionFiles::create(dir.path(), GROUP, 1 << 20).unwrap();
     let entries: Vec<_> = ten().into_iter().flat_map(|entry| [empty(entry.index.get()), entry]).collect();
     for (entry, index) in entries.into_iter().zip(6..) {
-        files.append(&[quorate_consensus::node::effect::AppliedEntry { index: LogIndex(index), ..entry }]).unwrap();
+        files.append(&[quorate_node_core::node::effect::AppliedEntry { index: LogIndex(index), ..entry }]).unwrap();
     }
     let view = files.segment(Offset(0)).unwrap().unwrap();
     let block = view.read(view.block(0).unwrap(), &BufferPool::default()).unwrap();

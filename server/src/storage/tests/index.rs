@@ -1,7 +1,7 @@
 //! The segment index: lookups by offset and time, and rebuilding an invalid index.
 
 use bytes::Bytes;
-use quorate_consensus::node::effect::AppliedEntry;
+use quorate_node_core::node::effect::AppliedEntry;
 use quorate_proto::ids::{LogIndex, Offset, Term};
 use quorate_proto::time::LogTime;
 

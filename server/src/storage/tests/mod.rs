@@ -7,7 +7,7 @@ use std::sync::{mpsc, Arc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::node::effect::{AppliedEntry, StoredBatch};
+use quorate_node_core::node::effect::{AppliedEntry, StoredBatch};
 use quorate_proto::ids::{LogIndex, Offset, RaftGroupId, ReplicaId, Term};
 use quorate_proto::time::LogTime;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_consensus::node::effect::AppliedEntry;
-use quorate_consensus::node::retention::ClosedSegment;
+use quorate_node_core::node::effect::AppliedEntry;
+use quorate_node_core::node::retention::ClosedSegment;
 use quorate_proto::hash::{KeyHash, PayloadHash};
 use quorate_proto::ids::{LogIndex, Offset, Term};
 use quorate_proto::internal::PartitionState;

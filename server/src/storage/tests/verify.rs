@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use quorate_consensus::partition::Digest;
+use quorate_node_core::partition::Digest;
 
 use super::*;
 use crate::storage::Finding;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use quorate_consensus::partition::{Partition, RemoteLog};
+use quorate_node_core::partition::{Partition, RemoteLog};
 use quorate_proto::ids::{NodeId, Offset, RaftGroupId};
 use quorate_proto::internal::Extent;
 use quorate_proto::tiering::ObjectName;

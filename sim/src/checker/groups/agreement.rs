@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_consensus::partition::OffsetStore;
+use quorate_node_core::partition::OffsetStore;
 use quorate_proto::ids::{LogIndex, NodeId, RaftGroupId};
 
 use crate::checker::Violation;

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use quorate_consensus::directory::{ConsumerGroups, Directory, Topic};
-use quorate_consensus::partition::Partition;
+use quorate_node_core::partition::Partition;
 use quorate_proto::groups::{GroupName, OffsetSet};
 use quorate_proto::ids::{GroupEpoch, LogIndex, MemberId, NodeId, Offset, PartitionNo, RaftGroupId};
 use quorate_proto::internal::GroupOffsetsState;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_consensus::directory::{ConsumerGroup, Member, Ownership, Subscription};
-use quorate_consensus::partition::{LogBounds, OffsetStore};
+use quorate_node_core::partition::{LogBounds, OffsetStore};
 use quorate_proto::ids::TopicId;
 use quorate_proto::internal::offsets_operation::Kind;
 use quorate_proto::internal::OffsetsOperation;

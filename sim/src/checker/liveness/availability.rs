@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::why::Diagnosis;
+use quorate_observer_core::why::Diagnosis;
 use quorate_proto::ids::PartitionNo;
 
 use crate::checker::Violation;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_consensus::partition::Digest;
+use quorate_node_core::partition::Digest;
 use quorate_proto::ids::{NodeId, Offset, RaftGroupId};
 
 use crate::checker::Violation;

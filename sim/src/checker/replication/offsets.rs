@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_consensus::node::effect::AppliedEntry;
+use quorate_node_core::node::effect::AppliedEntry;
 use quorate_proto::ids::{LogIndex, NodeId, Offset, RaftGroupId, Term};
 use xxhash_rust::xxh3::Xxh3Default;
 

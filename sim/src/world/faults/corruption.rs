@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_consensus::node::NodeEvent;
 use quorate_consensus::rule::Rule;
+use quorate_node_core::node::NodeEvent;
 use quorate_proto::ids::{NodeId, RaftGroupId};
 use quorate_proto::time::BootTime;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_consensus::observer::ObserverEvent;
+use quorate_observer_core::observer::ObserverEvent;
 use quorate_proto::control::{ExitNotice, Hello, LockProof, SessionUp};
 use quorate_proto::ids::{NodeId, Ticket};
 

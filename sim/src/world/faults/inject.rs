@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_consensus::node::NodeEvent;
-use quorate_consensus::observer::event::AdminRequest;
-use quorate_consensus::observer::ObserverEvent;
+use quorate_node_core::node::NodeEvent;
+use quorate_observer_core::observer::event::AdminRequest;
+use quorate_observer_core::observer::ObserverEvent;
 use quorate_proto::ids::{Incarnation, NodeId, PartitionNo};
 
 use crate::checker::liveness::slow_links;

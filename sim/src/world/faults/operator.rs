@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use quorate_consensus::directory::Directory;
-use quorate_consensus::observer::event::AdminRequest;
-use quorate_consensus::observer::ObserverCore;
+use quorate_observer_core::observer::event::AdminRequest;
+use quorate_observer_core::observer::ObserverCore;
 use quorate_proto::ids::{NodeId, PartitionNo, RaftGroupId};
 use quorate_proto::time::BootTime;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_client::core::routes::TopicRoutes;
-use quorate_consensus::observer::event::AdminRequest;
+use quorate_observer_core::observer::event::AdminRequest;
 use quorate_proto::ids::{OperationId, RaftGroupId};
 
 use crate::checker::delivery::topic_isolation;

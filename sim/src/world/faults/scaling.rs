@@ -1,6 +1,6 @@
 //! The operator's requests to rebalance and to remove nodes, and the check that they end (protocol M6).
 
-use quorate_consensus::observer::event::AdminRequest;
+use quorate_observer_core::observer::event::AdminRequest;
 use quorate_proto::ids::NodeId;
 use quorate_proto::settings::LEADER_BALANCE_DELAY_S;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use quorate_consensus::effect::Note;
 use quorate_consensus::envelope::{Envelope, TrafficClass};
-use quorate_consensus::node::effect::{AppliedEntry, ObserverTarget, View};
-use quorate_consensus::node::{NodeEffect, NodeEvent};
-use quorate_consensus::partition::{KeyBlock, KeyLocation};
+use quorate_node_core::node::effect::{AppliedEntry, ObserverTarget, View};
+use quorate_node_core::node::{NodeEffect, NodeEvent};
+use quorate_node_core::partition::{KeyBlock, KeyLocation};
 use quorate_proto::control::DiskSpace;
 use quorate_proto::ids::{LogIndex, NodeId, Offset, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::refusal::Refusal;

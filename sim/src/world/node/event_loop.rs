@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use quorate_consensus::effect::Note;
-use quorate_consensus::node::{NodeEffect, NodeEvent};
 use quorate_consensus::rule::Rule;
+use quorate_node_core::node::{NodeEffect, NodeEvent};
 use quorate_proto::ids::{Incarnation, NodeId, RaftGroupId, Term, Ticket};
 use quorate_proto::time::BootTime;
 use raft::eraftpb::MessageType;

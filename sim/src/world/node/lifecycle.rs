@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_consensus::node::NodeEvent;
+use quorate_node_core::node::NodeEvent;
 use quorate_proto::ids::{Incarnation, LogIndex, NodeId, Term};
 
 use crate::model::network::Host;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_consensus::directory::{Directory, Node, Partition};
-use quorate_consensus::observer::event::AdminRequest;
+use quorate_observer_core::observer::event::AdminRequest;
 use quorate_proto::control::{Assignment, ChangePhase, Role};
 use quorate_proto::ids::{Incarnation, LogIndex, NodeId, PartitionNo, RaftGroupId, ReplicaId, Term};
 

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use quorate_consensus::node::tiering::{JobFailure, JobResult, TieringJob};
-use quorate_consensus::node::NodeEvent;
-use quorate_consensus::partition::RemoteLog;
+use quorate_node_core::node::tiering::{JobFailure, JobResult, TieringJob};
+use quorate_node_core::node::NodeEvent;
+use quorate_node_core::partition::RemoteLog;
 use quorate_proto::ids::{Incarnation, NodeId, Offset, RaftGroupId};
 use quorate_proto::internal::tiering_entry::Change;
 use quorate_proto::internal::{Extent, Page};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_consensus::effect::PersistWrite;
-use quorate_consensus::node::NodeEvent;
+use quorate_node_core::node::NodeEvent;
 use quorate_proto::ids::{Incarnation, LogIndex, NodeId, Offset, RaftGroupId, Term};
 
 use crate::model::disk::{Done, Job};

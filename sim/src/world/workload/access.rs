@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_consensus::observer::event::AdminRequest;
+use quorate_observer_core::observer::event::AdminRequest;
 use quorate_proto::access::{AclRule, PolicyChange, Principal, ResourcePattern, Right};
 
 use crate::checker::observers::access_policy::INITIAL_ADMIN;

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_consensus::node::effect::KeyReport;
-use quorate_consensus::node::event::Resolve;
-use quorate_consensus::node::NodeEvent;
-use quorate_consensus::partition::KeyStatus;
+use quorate_node_core::node::effect::KeyReport;
+use quorate_node_core::node::event::Resolve;
+use quorate_node_core::node::NodeEvent;
+use quorate_node_core::partition::KeyStatus;
 use quorate_proto::entry::{BatchMeta, KeyToResolve};
 use quorate_proto::hash::key_hash;
 use quorate_proto::ids::{NodeId, RaftGroupId, Ticket};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate_client::core::takeover::{Takeover, TakeoverRequest, TakeoverResponse, TakeoverResult};
 use quorate_client::core::SourceProgress;
-use quorate_consensus::node::effect::ProducerReport;
-use quorate_consensus::node::NodeEvent;
+use quorate_node_core::node::effect::ProducerReport;
+use quorate_node_core::node::NodeEvent;
 use quorate_proto::hash::named_producer;
 use quorate_proto::ids::{NodeId, PartitionNo, RaftGroupId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_bucket::BucketError;
-use quorate_consensus::partition::RemoteLog;
+use quorate_node_core::partition::RemoteLog;
 use quorate_proto::control::Assignment;
 use quorate_proto::ids::Offset;
 use quorate_proto::time::{BootTime, LogTime};

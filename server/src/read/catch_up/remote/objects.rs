@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::future::{BoxFuture, FutureExt, Shared};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_bucket::{BucketError, PartitionFolder};
-use quorate_consensus::partition::RemoteLog;
+use quorate_node_core::partition::RemoteLog;
 use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::internal::{Extent, IndexPoint};
 use quorate_proto::tiering::ObjectName;

@@ -20,8 +20,8 @@ use std::sync::mpsc::{channel, Receiver, Sender};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use quorate_consensus::node::effect::KeyLookupId;
-use quorate_consensus::partition::{BlockId, BlockName, KeyBlock, KeyIndexResults, KeyLocation, KeyTable};
+use quorate_node_core::node::effect::KeyLookupId;
+use quorate_node_core::partition::{BlockId, BlockName, KeyBlock, KeyIndexResults, KeyLocation, KeyTable};
 use quorate_proto::ids::{LogIndex, RaftGroupId};
 use quorate_proto::key_run::KeyRun;
 

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use quorate_consensus::partition::{BlockId, BlockName, IndexedKey, KeyBlock, KeyLocation, SortedKeys};
+use quorate_node_core::partition::{BlockId, BlockName, IndexedKey, KeyBlock, KeyLocation, SortedKeys};
 use quorate_proto::control::DiskSpace;
 use quorate_proto::ids::RaftGroupId;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_consensus::partition::{KeyStatus, KeysOnDisk, Partition, PartitionLimits};
+use quorate_node_core::partition::{KeyStatus, KeysOnDisk, Partition, PartitionLimits};
 use quorate_proto::batch::{BatchBuilder, BatchIdentity, BatchOptions, Record};
 use quorate_proto::entry::{BatchMeta, EntryBuilder, EntryView, KeyToResolve};
 use quorate_proto::hash::key_hash;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_consensus::partition::{BlockId, KeyBlock, KeyIndexResults, KeyLocation, SortedKeys};
 use quorate_host::space::is_resource_exhausted;
+use quorate_node_core::partition::{BlockId, KeyBlock, KeyIndexResults, KeyLocation, SortedKeys};
 use quorate_proto::ids::RaftGroupId;
 
 use super::{Inner, KeyIndex, KeyIndexWorkers, KeyNotice, LookupJob, WriteJob};

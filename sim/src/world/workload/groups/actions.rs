@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_client::core::start_at::StartAt;
-use quorate_consensus::node::OffsetsCall;
-use quorate_consensus::observer::event::AdminRequest;
+use quorate_node_core::node::OffsetsCall;
+use quorate_observer_core::observer::event::AdminRequest;
 use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::v1;

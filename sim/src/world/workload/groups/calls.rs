@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_client::core::group::{Request, RequestId, Response};
 use quorate_client::core::leader_tracker::RetryClass;
 use quorate_client::core::start_at::StartAt;
-use quorate_consensus::node::{NodeEvent, OffsetsCall, OffsetsReport, OffsetsRequest, OffsetsResponse};
+use quorate_node_core::node::{NodeEvent, OffsetsCall, OffsetsReport, OffsetsRequest, OffsetsResponse};
 use quorate_proto::ids::{GroupEpoch, MemberId, NodeId, Offset, RaftGroupId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_client::core::group::StreamId;
-use quorate_consensus::observer::{GroupEvent, GroupEventKind, ObserverEvent};
+use quorate_observer_core::observer::{GroupEvent, GroupEventKind, ObserverEvent};
 use quorate_proto::ids::{GroupEpoch, NodeId, PartitionNo, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::{self, join_response::Kind};

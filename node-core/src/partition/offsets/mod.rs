@@ -1,0 +1,289 @@
+//! The committed offsets of a partition's consumer groups (protocol G1 to G3).
+//!
+//! The store knows nothing of how partitions are assigned. It only compares the epochs that claims and commits carry.
+//!
+//! | module | concern |
+//! |---|---|
+//! | `group` | one group's claim and fencing epoch, and its resets |
+//! | `progress` | what one group has acknowledged, been delivered and failed |
+//! | `history` | the bounded history from which a record is traced |
+//! | `error` | the refusals |
+
+mod error;
+mod group;
+mod history;
+mod progress;
+
+use std::collections::BTreeMap;
+
+use quorate_proto::groups::{GroupDirective, GroupName};
+use quorate_proto::ids::{GroupEpoch, Offset};
+use quorate_proto::internal::offsets_operation::Kind;
+use quorate_proto::internal::{CommittedOffset, OffsetsOperation, OffsetsState};
+use quorate_proto::time::LogTime;
+use quorate_proto::v1;
+
+pub use error::OffsetsError;
+use quorate_consensus::rule::Rule;
+
+use group::GroupState;
+use history::{Event, History};
+use progress::Progress;
+
+/// The estimated memory that the progress of all groups of a partition may use, in bytes. It bounds each checkpoint.
+const PROGRESS_BYTES_MAX: usize = 16 << 20;
+
+/// The partition's log at the time of an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogBounds {
+    /// The low watermark.
+    pub low: Offset,
+    /// The high watermark.
+    pub high: Offset,
+    /// Log time.
+    pub time: LogTime,
+}
+
+/// The result of a successful operation.
+#[derive(Clone, Debug, PartialEq)]
+pub enum OffsetsOutcome {
+    /// The result of a claim.
+    Claimed(v1::ClaimResponse),
+    /// The result of a commit.
+    Committed(v1::CommitResponse),
+    /// The operation has no result.
+    Done,
+}
+
+/// How far a group is behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lag {
+    /// The number of unacknowledged records.
+    pub records: u64,
+    /// The oldest unacknowledged record that retention has not deleted.
+    pub oldest: Option<Offset>,
+}
+
+/// The state of all consumer groups in one partition. Only log entries change it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct OffsetStore {
+    groups: BTreeMap<GroupName, GroupState>,
+    history: History,
+}
+
+impl OffsetStore {
+    /// Applies one operation of a committed entry.
+    ///
+    /// # Errors
+    /// The operation is refused, and has changed nothing.
+    pub fn apply(&mut self, operation: &OffsetsOperation, log: LogBounds) -> Result<OffsetsOutcome, OffsetsError> {
+        match operation.kind.as_ref().ok_or(OffsetsError::Invalid("the operation is empty"))? {
+            Kind::Claim(claim) => return self.claim(claim, log).map(OffsetsOutcome::Claimed),
+            Kind::Commit(commit) => {
+                return self.commit(commit, &operation.principal, log).map(OffsetsOutcome::Committed);
+            }
+            Kind::Requeue(requeue) => self.requeue(requeue, &operation.principal, log)?,
+            Kind::Directive(directive) => self.apply_directive(&directive.clone().try_into()?, log),
+            Kind::HistoryBytes(limit) => self.history.set_limit(*limit),
+        }
+        Ok(OffsetsOutcome::Done)
+    }
+
+    fn claim(&mut self, claim: &v1::ClaimRequest, log: LogBounds) -> Result<v1::ClaimResponse, OffsetsError> {
+        let name: GroupName = claim.group.parse()?;
+        let grant = claim.grant.unwrap_or_default();
+        if self.reset_epoch(&name) < GroupEpoch(grant.reset_epoch) && Rule::ResetBeforeClaim.is_enforced() {
+            return Err(OffsetsError::NotYetKnown);
+        }
+        let group = self.groups.entry(name).or_default();
+        group.claim(GroupEpoch(grant.epoch), &claim.member)?;
+        Ok(v1::ClaimResponse {
+            progress: Some(group.progress().to_wire()),
+            low_watermark: log.low.get(),
+            high_watermark: log.high.get(),
+            log_time_us: log.time.0,
+            unclean_takeovers: group.unclean_takeovers(),
+        })
+    }
+
+    fn commit(
+        &mut self,
+        commit: &v1::CommitRequest,
+        principal: &str,
+        log: LogBounds,
+    ) -> Result<v1::CommitResponse, OffsetsError> {
+        let name = GroupName::parse_or_cursor(&commit.group)?;
+        let is_cursor = name.as_str() == GroupName::DEAD_LETTER_CURSOR;
+        let used: usize = self.groups.values().map(GroupState::estimated_bytes).sum();
+        let new_cursor = is_cursor.then(GroupState::default);
+        let group = self.groups.get(&name).or(new_cursor.as_ref()).ok_or(OffsetsError::NotClaimed)?;
+        if group.is_duplicate(commit) {
+            return Ok(group.progress().commit_response(log));
+        }
+        if !is_cursor {
+            group.check_owner(GroupEpoch(commit.epoch))?;
+        }
+        let actor = if is_cursor { principal } else { group.member() }.to_owned();
+        // Work on a copy, so that a refusal changes nothing. It is small unless records are stuck.
+        let mut progress = group.progress().clone();
+        if is_cursor {
+            progress.skip_deleted(log.low);
+        }
+        let events = progress.commit(commit, &actor, log)?;
+        let growth = progress.estimated_bytes().saturating_sub(group.progress().estimated_bytes());
+        if growth > 0 && used + growth > PROGRESS_BYTES_MAX {
+            return Err(OffsetsError::Limit("bytes of consumer state in the partition", PROGRESS_BYTES_MAX));
+        }
+        let response = progress.commit_response(log);
+        self.groups.entry(name.clone()).or_default().on_committed(commit, progress);
+        events.into_iter().for_each(|event| self.history.record(&name, &actor, event, log.time));
+        Ok(response)
+    }
+
+    fn requeue(&mut self, requeue: &v1::RequeueRequest, principal: &str, log: LogBounds) -> Result<(), OffsetsError> {
+        let (name, offset): (GroupName, _) = (requeue.group.parse()?, Offset(requeue.offset));
+        if !(log.low..log.high).contains(&offset) {
+            return Err(OffsetsError::OutOfRange(offset, log));
+        }
+        if self.groups.get_mut(&name).ok_or(OffsetsError::NoOffset)?.requeue(offset)? {
+            let event = Event::new(v1::TraceEventKind::TraceRequeued, offset..offset.next());
+            self.history.record(&name, principal, event, log.time);
+        }
+        Ok(())
+    }
+
+    fn apply_directive(&mut self, directive: &GroupDirective, log: LogBounds) {
+        if !self.is_pending(directive) {
+            return;
+        }
+        let group = self.groups.entry(directive.group.clone()).or_default();
+        let event = group.progress().move_event(v1::TraceEventKind::TraceReset, directive.offset);
+        if directive.deleted {
+            self.groups.remove(&directive.group);
+        } else {
+            group.reset(directive);
+        }
+        self.history.record(&directive.group, &directive.principal, event, log.time);
+    }
+
+    /// Whether applying the directive would change anything (G3). An outdated one never does, so a leader whose
+    /// assignment lags cannot undo the work of its predecessor.
+    #[must_use]
+    pub fn is_pending(&self, directive: &GroupDirective) -> bool {
+        match self.groups.get(&directive.group) {
+            Some(group) => group.reset_epoch() < directive.reset_epoch,
+            None => !directive.deleted && directive.reset_epoch > GroupEpoch::ZERO,
+        }
+    }
+
+    /// The epoch of the latest reset that has been applied to the group, or zero.
+    #[must_use]
+    pub fn reset_epoch(&self, group: &GroupName) -> GroupEpoch {
+        self.groups.get(group).map_or(GroupEpoch::ZERO, GroupState::reset_epoch)
+    }
+
+    /// Answers a commit that changes nothing.
+    ///
+    /// # Errors
+    /// `epoch` is not that of the current claim.
+    pub fn poll(
+        &self,
+        group: &GroupName,
+        epoch: GroupEpoch,
+        log: LogBounds,
+    ) -> Result<v1::CommitResponse, OffsetsError> {
+        let group = self.groups.get(group).ok_or(OffsetsError::NotClaimed)?;
+        group.check_owner(epoch)?;
+        Ok(group.progress().commit_response(log))
+    }
+
+    /// The group's lag. Without an offset, all retained records count.
+    #[must_use]
+    pub fn lag(&self, group: &GroupName, log: LogBounds) -> Lag {
+        self.groups.get(group).map_or_else(|| Progress::default().lag(log), |group| group.progress().lag(log))
+    }
+
+    /// The group's state. `oldest_unacked_us` is not set, because the state machine holds no records.
+    #[must_use]
+    pub fn describe(&self, name: &GroupName, log: LogBounds) -> v1::DescribeOffsetsResponse {
+        let group = self.groups.get(name);
+        v1::DescribeOffsetsResponse {
+            progress: Some(group.map(|group| group.progress().to_wire()).unwrap_or_default()),
+            epoch: group.map_or(0, |group| group.epoch().get()),
+            member: group.map(|group| group.member().to_owned()).unwrap_or_default(),
+            low_watermark: log.low.get(),
+            high_watermark: log.high.get(),
+            lag: self.lag(name, log).records,
+            oldest_unacked_us: 0,
+            as_of_us: log.time.0,
+        }
+    }
+
+    /// The lowest offset that one of the groups in `directives` still needs. `None` if there is no such group.
+    #[must_use]
+    pub fn lowest_needed(&self, directives: &[GroupDirective]) -> Option<Offset> {
+        let needed = |directive: &GroupDirective| {
+            let current = self.groups.get(&directive.group).and_then(|group| group.progress().first_unacked());
+            if self.is_pending(directive) { directive.offset } else { current }.unwrap_or_default()
+        };
+        directives.iter().filter(|directive| !directive.deleted).map(needed).min()
+    }
+
+    /// What every group has done with the record at `offset`. The groups in `directives` are listed even if they have
+    /// not used the partition yet. `publication` is not set.
+    #[must_use]
+    pub fn trace(&self, offset: Offset, directives: &[GroupDirective], log: LogBounds) -> v1::TraceResponse {
+        let mut events = self.history.events_of(offset);
+        let registered = directives.iter().filter(|directive| !directive.deleted).map(|directive| &directive.group);
+        for name in self.groups.keys().chain(registered) {
+            events.entry(name.to_string()).or_default();
+        }
+        let group_trace = |(group, events): (String, _)| {
+            let state = self.groups.get(group.as_str()).map(|known| known.progress().state_of(offset));
+            v1::GroupTrace { group, state: state.unwrap_or(v1::RecordState::RecordNoOffset).into(), events }
+        };
+        v1::TraceResponse {
+            publication: None,
+            groups: events.into_iter().map(group_trace).collect(),
+            history_since_us: self.history.complete_since(log.time).0,
+            as_of_us: log.time.0,
+        }
+    }
+
+    /// The committed offset of each group that has one, ordered by name.
+    #[must_use]
+    pub fn committed(&self) -> Vec<CommittedOffset> {
+        self.groups.iter().filter_map(|(name, group)| group.progress().to_committed(name.to_string())).collect()
+    }
+
+    /// Adopts the offsets of a recovered partition.
+    pub(super) fn recover(&mut self, offsets: &[CommittedOffset], log: LogBounds) {
+        for committed in offsets {
+            if let Ok(name) = GroupName::parse_or_cursor(&committed.group) {
+                self.groups.entry(name).or_default().recover(progress::Progress::from_committed(committed, log));
+            }
+        }
+    }
+
+    /// The size limit of the history, in bytes.
+    #[must_use]
+    pub fn history_limit(&self) -> u64 {
+        self.history.limit()
+    }
+
+    /// The state for a checkpoint.
+    #[must_use]
+    pub fn to_wire(&self) -> OffsetsState {
+        let groups = self.groups.iter().map(|(name, group)| group.to_wire(name)).collect();
+        OffsetsState { groups, ..self.history.to_wire() }
+    }
+
+    /// Restores [`Self::to_wire`]. `None` if the state is damaged.
+    pub(super) fn from_wire(mut state: OffsetsState) -> Option<Self> {
+        let groups = std::mem::take(&mut state.groups).into_iter().map(GroupState::from_wire).collect::<Option<_>>()?;
+        Some(Self { groups, history: History::from_wire(state)? })
+    }
+}
+
+#[cfg(test)]
+mod tests;

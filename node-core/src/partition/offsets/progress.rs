@@ -1,0 +1,340 @@
+//! What one group has done with the records of one partition (protocol G2).
+//!
+//! ```text
+//!            requeued          offset                                 high watermark
+//!   ████████████░████████████████│░░░████░██████░░░░░░░░░░░░░░░░░░░░░░│
+//!                                    acked ranges          █ acknowledged   ░ needs delivery
+//! ```
+//! Delivery counts and failures are kept only for records that need delivery.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use quorate_consensus::rule::Rule;
+use quorate_proto::groups::{
+    GroupName, OffsetSet, ACKED_RANGES_MAX, DELIVERED_RANGES_MAX, FAILURES_MAX, REQUEUED_MAX, RETRIES_MAX,
+};
+use quorate_proto::ids::Offset;
+use quorate_proto::internal::CommittedOffset;
+use quorate_proto::v1::{self, RecordState, TraceEventKind};
+use rangemap::RangeMap;
+
+use super::history::Event;
+use super::{Lag, LogBounds, OffsetsError};
+
+/// Estimated memory of one range, offset or failure without its text, in bytes.
+const ITEM_BYTES: usize = 32;
+/// The delivered ranges of one commit may touch this many stored ranges. Overlapping ones could take quadratic time.
+const DELIVERY_STEPS_MAX: usize = 8 * DELIVERED_RANGES_MAX;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Progress {
+    /// The committed offset.
+    offset: Option<Offset>,
+    metadata: String,
+    /// Acknowledged records above `offset`.
+    acked: OffsetSet,
+    requeued: BTreeSet<Offset>,
+    attempts: RangeMap<Offset, u32>,
+    retries: BTreeMap<Offset, v1::Retry>,
+}
+
+impl Progress {
+    pub(super) fn at(offset: Option<Offset>) -> Self {
+        Self { offset, ..Self::default() }
+    }
+
+    /// Applies a commit by `member`, and returns its events for the history. After an error, `self` must be discarded.
+    pub(super) fn commit(
+        &mut self,
+        commit: &v1::CommitRequest,
+        member: &str,
+        log: LogBounds,
+    ) -> Result<Vec<Event>, OffsetsError> {
+        let mut events = Vec::new();
+        if let Some(to) = commit.seek.map(Offset) {
+            if !(log.low..=log.high).contains(&to) {
+                return Err(OffsetsError::OutOfRange(to, log));
+            }
+            events.push(self.move_event(TraceEventKind::TraceSeek, Some(to)));
+            *self = Self::at(Some(to));
+        }
+        let has_records = !(commit.delivered.is_empty() && commit.nacks.is_empty() && commit.acks.is_empty());
+        if self.offset.is_none() && (has_records || commit.metadata.is_some()) {
+            return Err(OffsetsError::NoOffset);
+        }
+        if let Some(metadata) = &commit.metadata {
+            self.metadata.clone_from(metadata);
+        }
+        let mut steps = 0;
+        for delivered in &commit.delivered {
+            steps += self.deliver(existing(delivered.start, delivered.end, log)?, delivered.attempt, &mut events);
+            if steps > DELIVERY_STEPS_MAX {
+                return Err(OffsetsError::Limit("overlapping delivered ranges", DELIVERY_STEPS_MAX));
+            }
+        }
+        for nack in &commit.nacks {
+            self.nack(nack, member, log, &mut events)?;
+        }
+        for ack in &commit.acks {
+            existing(ack.start, ack.end, log)?;
+        }
+        for range in OffsetSet::from_wire(&commit.acks).ranges() {
+            self.ack(range, &mut events);
+        }
+        for offset in commit.requeued_acks.iter().copied().map(Offset) {
+            if self.requeued.remove(&offset) {
+                self.settle(offset..offset.next(), &mut events);
+            }
+        }
+        self.check_limits()?;
+        Ok(events)
+    }
+
+    /// Raises the delivery counts in `range` to `attempt`. Returns the number of stored ranges that it visited.
+    fn deliver(&mut self, range: Range<Offset>, attempt: u32, events: &mut Vec<Event>) -> usize {
+        let mut pieces = self.unacked_in(range.clone());
+        pieces.extend(self.requeued.range(range).map(|offset| *offset..offset.next()));
+        let (mut raised, mut steps) = (OffsetSet::default(), pieces.len());
+        for piece in pieces {
+            raised.insert_range(piece.clone());
+            for (counted, count) in self.attempts.overlapping(&piece) {
+                steps += 1;
+                if *count >= attempt {
+                    raised.remove_range(counted.clone());
+                }
+            }
+        }
+        raised.ranges().for_each(|piece| self.attempts.insert(piece, attempt));
+        events.push(Event { attempt, ..Event::of(TraceEventKind::TraceDelivered, raised) });
+        steps
+    }
+
+    fn nack(
+        &mut self,
+        nack: &v1::Nack,
+        member: &str,
+        log: LogBounds,
+        events: &mut Vec<Event>,
+    ) -> Result<(), OffsetsError> {
+        let range = existing(nack.offset, nack.offset.saturating_add(1), log)?;
+        if !self.needs_delivery(range.start) {
+            return Ok(());
+        }
+        // A failure implies its delivery.
+        self.deliver(range.clone(), nack.attempt, events);
+        let retry = self.retries.entry(range.start).or_default();
+        retry.offset = nack.offset;
+        retry.not_before_us = log.time.0.saturating_add(i64::from(nack.delay_ms) * 1_000);
+        // The dead letter may already be published under the first ID (G4).
+        if retry.dead_letter_id == 0 {
+            retry.dead_letter_id = nack.dead_letter_id;
+        }
+        if retry.failures.last().is_some_and(|last| last.attempt == nack.attempt && last.reason == nack.reason) {
+            return Ok(());
+        }
+        if retry.failures.len() == FAILURES_MAX {
+            retry.failures.remove(0);
+        }
+        let (attempt, reason) = (nack.attempt, nack.reason.clone());
+        events.push(Event { attempt, reason: reason.clone(), ..Event::new(TraceEventKind::TraceNacked, range) });
+        retry.failures.push(v1::Failure { attempt, member: member.to_owned(), reason, at_us: log.time.0 });
+        Ok(())
+    }
+
+    fn ack(&mut self, range: Range<Offset>, events: &mut Vec<Event>) {
+        for piece in self.unacked_in(range.clone()) {
+            self.acked.insert_range(piece.clone());
+            self.settle(piece, events);
+        }
+        self.advance_to(if Rule::OffsetsAckGaps.is_enforced() { Offset::ZERO } else { range.end });
+    }
+
+    /// Forgets the deliveries and failures of records that have just been acknowledged.
+    fn settle(&mut self, range: Range<Offset>, events: &mut Vec<Event>) {
+        self.attempts.remove(range.clone());
+        let mut acked = Event::new(TraceEventKind::TraceAcked, range.clone());
+        for offset in self.retries.range(range).map(|(offset, _)| *offset).collect::<Vec<_>>() {
+            if self.retries.remove(&offset).is_some_and(|retry| retry.dead_letter_id != 0) {
+                acked.offsets.remove_range(offset..offset.next());
+                events.push(Event::new(TraceEventKind::TraceDeadLettered, offset..offset.next()));
+            }
+        }
+        events.push(acked);
+    }
+
+    /// Advances the committed offset to at least `minimum`, and then over all contiguous acknowledged records.
+    fn advance_to(&mut self, minimum: Offset) {
+        let offset = self.acked.first_missing_from(self.offset.unwrap_or_default().max(minimum));
+        self.acked.remove_range(Offset::ZERO..offset);
+        self.offset = Some(offset);
+    }
+
+    /// Treats the records that retention has deleted as acknowledged. Only the dead-letter cursor moves like this.
+    pub(super) fn skip_deleted(&mut self, low_watermark: Offset) {
+        self.advance_to(low_watermark);
+    }
+
+    /// Makes an acknowledged record need delivery again. Returns false if it needs delivery already.
+    pub(super) fn requeue(&mut self, offset: Offset) -> Result<bool, OffsetsError> {
+        if self.offset.is_none() {
+            Err(OffsetsError::NoOffset)
+        } else if self.retries.get(&offset).is_some_and(|retry| retry.dead_letter_id != 0) {
+            Err(OffsetsError::DeadLetterPending)
+        } else if self.needs_delivery(offset) {
+            Ok(false)
+        } else if self.requeued.len() >= REQUEUED_MAX {
+            Err(OffsetsError::Limit("requeued records", REQUEUED_MAX))
+        } else {
+            Ok(self.requeued.insert(offset))
+        }
+    }
+
+    /// Carries the requeued records over a reset. Their dead letters are settled, so nothing else remembers them.
+    pub(super) fn inherit_requeued(&mut self, replaced: &Self) {
+        for offset in &replaced.requeued {
+            // An error means that the group has no offset, or that the record is pending anyway or over the limit.
+            let _ = self.requeue(*offset);
+        }
+    }
+
+    fn check_limits(&self) -> Result<(), OffsetsError> {
+        let counts = [
+            ("failed records with held-back keys", self.retries.len(), RETRIES_MAX),
+            ("gaps between acknowledged records", self.acked.range_count(), ACKED_RANGES_MAX),
+            ("ranges of delivered records", self.attempts.len(), DELIVERED_RANGES_MAX),
+        ];
+        let exceeded = counts.into_iter().find(|(_, count, limit)| count > limit);
+        exceeded.map_or(Ok(()), |(what, _, limit)| Err(OffsetsError::Limit(what, limit)))
+    }
+
+    /// The parts of `range` that were never acknowledged. Requeued records are not among them.
+    fn unacked_in(&self, range: Range<Offset>) -> Vec<Range<Offset>> {
+        self.acked.missing_in(range.start.max(self.offset.unwrap_or_default())..range.end)
+    }
+
+    fn needs_delivery(&self, offset: Offset) -> bool {
+        self.requeued.contains(&offset) || (Some(offset) >= self.offset && !self.acked.contains(offset))
+    }
+
+    /// The history event for moving the committed offset to `to`. It covers every record whose state that changes.
+    pub(super) fn move_event(&self, kind: TraceEventKind, to: Option<Offset>) -> Event {
+        let (old, new) = (self.offset.unwrap_or_default(), to.unwrap_or_default());
+        let mut offsets = self.acked.clone();
+        offsets.insert_range(old.min(new)..old.max(new));
+        self.requeued.iter().for_each(|offset| offsets.insert(*offset));
+        Event { moved: (self.offset, to), ..Event::of(kind, offsets) }
+    }
+
+    pub(super) fn offset(&self) -> Option<Offset> {
+        self.offset
+    }
+
+    /// The lowest offset that needs delivery, now or once it is published. `None` if the group has no offset.
+    pub(super) fn first_unacked(&self) -> Option<Offset> {
+        self.offset.map(|offset| self.requeued.first().map_or(offset, |requeued| offset.min(*requeued)))
+    }
+
+    pub(super) fn lag(&self, log: LogBounds) -> Lag {
+        let offset = self.offset.unwrap_or(log.low);
+        let behind = log.high.get().saturating_sub(offset.get()).saturating_sub(self.acked.count());
+        let next = Some(self.acked.first_missing_from(offset.max(log.low))).filter(|next| *next < log.high);
+        let oldest = self.requeued.range(log.low..).next().copied().into_iter().chain(next).min();
+        Lag { records: behind + self.requeued.len() as u64, oldest }
+    }
+
+    pub(super) fn state_of(&self, offset: Offset) -> RecordState {
+        if self.offset.is_none() {
+            RecordState::RecordNoOffset
+        } else if !self.needs_delivery(offset) {
+            RecordState::RecordDone
+        } else if self.retries.contains_key(&offset) {
+            RecordState::RecordRetrying
+        } else if self.attempts.contains_key(&offset) {
+            RecordState::RecordInFlight
+        } else {
+            RecordState::RecordWaiting
+        }
+    }
+
+    pub(super) fn estimated_bytes(&self) -> usize {
+        let failures = self.retries.values().flat_map(|retry| &retry.failures);
+        let text: usize = failures.map(|failure| ITEM_BYTES + failure.member.len() + failure.reason.len()).sum();
+        let items = self.acked.range_count() + self.attempts.len() + self.requeued.len();
+        text + items * ITEM_BYTES + self.metadata.len()
+    }
+
+    pub(super) fn commit_response(&self, log: LogBounds) -> v1::CommitResponse {
+        v1::CommitResponse {
+            offset: self.offset.map(Offset::get),
+            requeued: self.requeued.iter().map(|offset| offset.get()).collect(),
+            low_watermark: log.low.get(),
+            high_watermark: log.high.get(),
+        }
+    }
+
+    /// The part that a manifest holds (T5). Records that a consumer has acknowledged out of order are delivered again.
+    pub(super) fn to_committed(&self, group: String) -> Option<CommittedOffset> {
+        let settled = if group == GroupName::DEAD_LETTER_CURSOR { self.acked.to_wire() } else { Vec::new() };
+        let requeued = self.requeued.iter().map(|offset| offset.get()).collect();
+        Some(CommittedOffset { group, offset: self.offset?.get(), settled, requeued })
+    }
+
+    /// The progress in a recovered log. The offsets beyond its end will be given to new records, so they are cut off.
+    pub(super) fn from_committed(committed: &CommittedOffset, log: LogBounds) -> Self {
+        let mut acked = OffsetSet::from_wire(&committed.settled);
+        acked.remove_range(log.high..Offset(u64::MAX));
+        let mut progress = Self { acked, ..Self::default() };
+        progress.advance_to(Offset(committed.offset).min(log.high));
+        for offset in
+            committed.requeued.iter().copied().map(Offset).filter(|offset| (log.low..log.high).contains(offset))
+        {
+            // The old cluster had the same limit.
+            let _ = progress.requeue(offset);
+        }
+        progress
+    }
+
+    pub(super) fn to_wire(&self) -> v1::Progress {
+        let delivered = |(range, attempt): (&Range<Offset>, &u32)| v1::DeliveredRange {
+            start: range.start.get(),
+            end: range.end.get(),
+            attempt: *attempt,
+        };
+        v1::Progress {
+            offset: self.offset.map(Offset::get),
+            metadata: self.metadata.clone(),
+            acked: self.acked.to_wire(),
+            delivered: self.attempts.iter().map(delivered).collect(),
+            retries: self.retries.values().cloned().collect(),
+            requeued: self.requeued.iter().map(|offset| offset.get()).collect(),
+        }
+    }
+
+    /// `None` if a range is empty.
+    pub(super) fn from_wire(progress: v1::Progress) -> Option<Self> {
+        let attempts = progress.delivered.iter().map(|delivered| {
+            let range = Offset(delivered.start)..Offset(delivered.end);
+            (!range.is_empty()).then_some((range, delivered.attempt))
+        });
+        Some(Self {
+            attempts: attempts.collect::<Option<_>>()?,
+            offset: progress.offset.map(Offset),
+            metadata: progress.metadata,
+            acked: OffsetSet::from_wire(&progress.acked),
+            requeued: progress.requeued.into_iter().map(Offset).collect(),
+            retries: progress.retries.into_iter().map(|retry| (Offset(retry.offset), retry)).collect(),
+        })
+    }
+}
+
+/// Checks that a range names records that have been published. Retention may have deleted them since.
+fn existing(start: u64, end: u64, log: LogBounds) -> Result<Range<Offset>, OffsetsError> {
+    if end > log.high.get() {
+        Err(OffsetsError::OutOfRange(Offset(end - 1), log))
+    } else if start >= end {
+        Err(OffsetsError::Invalid("a range of offsets is empty"))
+    } else {
+        Ok(Offset(start)..Offset(end))
+    }
+}

@@ -1,0 +1,114 @@
+//! The part of a partition that is in the object store (protocol T1, T3).
+//!
+//! ```text
+//!   low watermark                 local start           end                high watermark
+//!        │ segment │ segment │ page │ page │ segment │ segment │                 │
+//!        └──── read from the object store ──────┴──────── on every replica ──────┘
+//! ```
+//! Every checkpoint contains this list, so it must stay short. The leader therefore folds runs of segments into pages,
+//! which are objects too, and unfolds a page when retention reaches it.
+
+use std::sync::Arc;
+
+use quorate_consensus::rule::Rule;
+use quorate_proto::ids::Offset;
+use quorate_proto::internal::tiering_entry::Change;
+use quorate_proto::internal::{Extent, RemoteLogState};
+
+use super::LogBounds;
+
+/// The uploaded objects of one partition. Only log entries change it. It is cheap to clone.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RemoteLog(Arc<RemoteLogState>);
+
+impl RemoteLog {
+    /// The objects in offset order, without gaps. The first one holds the record at the low watermark.
+    #[must_use]
+    pub fn extents(&self) -> &[Extent] {
+        &self.0.extents
+    }
+
+    /// The offset after the last uploaded record. `None` if no retained record is uploaded.
+    #[must_use]
+    pub fn end(&self) -> Option<Offset> {
+        self.extents().last().map(|last| Offset(last.end))
+    }
+
+    /// Replicas may delete their segments below this offset.
+    #[must_use]
+    pub fn local_start(&self) -> Offset {
+        Offset(self.0.local_start)
+    }
+
+    /// The size of all uploaded segments, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.extents().iter().fold(0, |sum, extent| sum.saturating_add(extent.bytes))
+    }
+
+    /// The number of changes so far.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.0.version
+    }
+
+    /// Applies a committed change. One that no longer fits, because a trim came first, is ignored.
+    pub(super) fn apply(&mut self, change: Change, log: LogBounds) {
+        match change {
+            Change::Append(segment) => {
+                let follows = self.end().map_or(segment.base <= log.low.get(), |end| segment.base == end.get());
+                if follows && segment.base < segment.end && segment.end <= log.high.get() {
+                    self.edit().extents.push(segment);
+                }
+            }
+            Change::LocalStart(offset) => {
+                let is_uploaded = Some(Offset(offset)) <= self.end() || !Rule::UploadBeforeLocalTrim.is_enforced();
+                if is_uploaded && offset > self.0.local_start {
+                    self.edit().local_start = offset;
+                }
+            }
+            Change::Fold(page) => {
+                let first = self.extents().partition_point(|extent| extent.base < page.base);
+                let range = first..first + page.page_segments as usize;
+                if self.extents().get(range.clone()).is_some_and(|segments| page.is_page_of(segments)) {
+                    self.edit().extents.splice(range, [page]);
+                }
+            }
+            Change::Unfold(page) => {
+                if self.extents().first().is_some_and(|first| first.is_page_of(&page.segments)) {
+                    self.edit().extents.splice(..1, page.segments);
+                }
+            }
+            Change::Recover(manifest) => {
+                let state = self.edit();
+                (state.extents, state.local_start) = (manifest.extents, manifest.end);
+            }
+        }
+        self.trim(log.low);
+    }
+
+    /// Forgets the objects that are entirely below the low watermark.
+    pub(super) fn trim(&mut self, low: Offset) {
+        let expired = self.extents().partition_point(|extent| extent.end <= low.get());
+        if expired > 0 {
+            self.edit().extents.drain(..expired);
+        }
+    }
+
+    fn edit(&mut self) -> &mut RemoteLogState {
+        let state = Arc::make_mut(&mut self.0);
+        state.version += 1;
+        state
+    }
+
+    /// The state for a checkpoint. `None` if it has never changed.
+    pub(super) fn to_wire(&self) -> Option<RemoteLogState> {
+        (self.version() > 0).then(|| RemoteLogState::clone(&self.0))
+    }
+}
+
+impl From<RemoteLogState> for RemoteLog {
+    fn from(state: RemoteLogState) -> Self {
+        Self(Arc::new(state))
+    }
+}

@@ -1,0 +1,124 @@
+//! Administrative requests. Each handler validates its request on the observer leader and proposes a command. The
+//! request is answered when that command is applied.
+//!
+//! - `topics`: create, alter, delete and restore topics.
+//! - `leaders`: hand off, pin and drain.
+//! - `replicas`: replace a replica, or cancel the task.
+//! - `scaling`: rebalance, and remove nodes. `settings`: change cluster settings.
+//! - `break_glass`, `rebuild`, `accept_time`: recovery operations.
+//! - `access`: change users, roles and rules.
+//! - `feature_level`: finalize an upgrade.
+//! - `explain`: collects the input of [`why`](crate::why).
+//! - `lookup`, `plan_token`: helpers for the above.
+
+pub mod accept_time;
+pub mod access;
+pub mod break_glass;
+pub mod explain;
+mod feature_level;
+mod leaders;
+mod lookup;
+pub mod plan_token;
+pub mod rebuild;
+mod replicas;
+pub mod scaling;
+mod settings;
+pub mod topics;
+
+use quorate_consensus::rule::Rule;
+use quorate_proto::ids::{OperationId, Ticket};
+use quorate_proto::refusal::Refusal;
+
+use super::audit::describe;
+use super::context::{AdminCall, Context};
+use super::control::Controller;
+use super::event::{AdminRequest, Caller};
+use super::groups::{self, ResetPlans};
+use super::health::{DiskHealth, RejoinBarrier};
+use super::nodes::Sessions;
+
+/// Dispatches administrative requests. It borrows the parts that the handlers need.
+pub struct AdminHandler<'a> {
+    pub controller: &'a mut Controller,
+    pub sessions: &'a Sessions,
+    pub disk: &'a DiskHealth,
+    pub rejoin: &'a RejoinBarrier,
+    pub reset_plans: &'a ResetPlans,
+}
+
+impl AdminHandler<'_> {
+    pub fn handle(&mut self, ctx: &mut Context<'_>, ticket: Ticket, caller: Caller, request: AdminRequest) {
+        ctx.begin_admin(ticket, caller, describe(&request));
+        if let Err(refusal) = self.dispatch(ctx, AdminCall { ticket, operation: OperationId::NONE }, request) {
+            ctx.refuse_admin(ticket, refusal);
+        }
+    }
+
+    fn dispatch(&mut self, ctx: &mut Context<'_>, call: AdminCall, request: AdminRequest) -> Result<(), Refusal> {
+        // A request's own operation ID takes precedence over that of an enclosing `Idempotent`.
+        let call_with = |operation| if operation == OperationId::NONE { call } else { AdminCall { operation, ..call } };
+        match request {
+            AdminRequest::Idempotent { operation, .. }
+            | AdminRequest::AlterTopic { operation, .. }
+            | AdminRequest::DeleteTopic { operation, .. }
+            | AdminRequest::RestoreTopic { operation, .. }
+                if is_duplicate(ctx, operation) =>
+            {
+                ctx.answer_admin(call.ticket);
+                Ok(())
+            }
+            AdminRequest::Idempotent { operation, request } => {
+                self.dispatch(ctx, AdminCall { operation, ..call }, *request)
+            }
+            AdminRequest::CreateTopic {
+                name,
+                partitions,
+                operation,
+                topic_id,
+                retention,
+                partitioner,
+                recovered_groups,
+            } => {
+                let topic =
+                    topics::NewTopic { name, id: topic_id, partitions, retention, partitioner, recovered_groups };
+                topics::create(ctx, call_with(operation), self.disk, self.sessions, topic)
+            }
+            AdminRequest::AlterTopic { name, change, operation } => {
+                topics::alter(ctx, call_with(operation), &name, change)
+            }
+            AdminRequest::DeleteTopic { name, plan, operation } => {
+                topics::delete(ctx, call_with(operation), &name, &plan)
+            }
+            AdminRequest::RestoreTopic { name, id, operation } => topics::restore(ctx, call_with(operation), &name, id),
+            AdminRequest::ResetGroup(request) => self.reset_plans.execute(ctx, call, self.sessions, &request),
+            AdminRequest::DeleteGroup(group) => groups::delete(ctx, call, self.sessions, &group),
+            AdminRequest::Handoff { topic, partition, to, pin } => {
+                leaders::hand_off(ctx, call, self.controller, (&topic, partition), &to, pin)
+            }
+            AdminRequest::Drain { node, draining } => leaders::drain(ctx, call, &node, draining),
+            AdminRequest::Unpin { topic, partition } => leaders::unpin(ctx, call, (&topic, partition)),
+            AdminRequest::ReplaceReplica { topic, partition, from, to } => {
+                replicas::replace(ctx, call, (&topic, partition), &from, &to)
+            }
+            AdminRequest::Scale { remove, planned_moves } => scaling::begin(ctx, call, &remove, planned_moves),
+            AdminRequest::SetConfig { key, value } => settings::set(ctx, call, key, value),
+            AdminRequest::CancelTask(task) if ctx.directory().scaling().task(task).is_some() => {
+                scaling::cancel(ctx, call, task)
+            }
+            AdminRequest::CancelTask(task) => replicas::cancel_task(ctx, call, task),
+            AdminRequest::BreakGlass { topic, partition, node, plan } => {
+                break_glass::execute(ctx, call, self.controller.arbiter(), (&topic, partition), &node, &plan)
+            }
+            AdminRequest::Rebuild { plan } => rebuild::execute(ctx, call, self.sessions, self.rejoin, &plan),
+            AdminRequest::AcceptTime { plan } => accept_time::execute(ctx, call, &plan),
+            AdminRequest::Access(change) => access::change(ctx, call, self.sessions, change),
+            AdminRequest::Finalize => feature_level::finalize(ctx, call),
+        }
+    }
+}
+
+/// Whether the request is a retry of an operation that has been applied.
+fn is_duplicate(ctx: &Context<'_>, operation: OperationId) -> bool {
+    let applied = ctx.is_leading() && ctx.directory().has_applied_operation(operation);
+    applied && Rule::IdempotentAdminCalls.is_enforced()
+}
