@@ -17,6 +17,7 @@ impl<K, V> Default for SmallMap<K, V> {
 }
 
 impl<K: Ord + Copy, V: Copy> SmallMap<K, V> {
+    /// The value of `key`.
     pub fn get(&self, key: K) -> Option<V> {
         self.iter().find(|(existing, _)| *existing == key).map(|(_, value)| value)
     }
@@ -30,10 +31,12 @@ impl<K: Ord + Copy, V: Copy> SmallMap<K, V> {
         &mut self.0[at].1
     }
 
+    /// Sets the value of `key`.
     pub fn insert(&mut self, key: K, value: V) {
         *self.entry(key, value) = value;
     }
 
+    /// Removes the entries whose value `keep` rejects.
     pub fn retain(&mut self, keep: impl Fn(V) -> bool) {
         self.0.retain(|(_, value)| keep(*value));
     }

@@ -5,8 +5,8 @@ use quorate_proto::control::{Hello, LockProof, Retention};
 use quorate_proto::ids::{ClusterId, DirectoryVersion, DiskId, Incarnation, NodeId, OperationId, Term, TopicId};
 use quorate_proto::time::LogTime;
 
-pub const CLUSTER: ClusterId = ClusterId(7);
-pub const SECRET: &str = "the supervisor's secret";
+pub const CLUSTER: ClusterId = ClusterId(77);
+pub const SECRET: &str = "a supervisor's secret";
 
 pub fn hello(node: u64, incarnation: u64) -> Hello {
     Hello {

@@ -260,10 +260,7 @@ impl Cluster {
             // The thread ends when the process closes its output.
             std::thread::spawn(move || {
                 for line in BufReader::new(stream).lines().map_while(Result::ok) {
-                    if let Ok(mut output) = output.lock() {
-                        output.push_str(&line);
-                        output.push('\n');
-                    }
+                    output.lock().push_str(&(line + "\n"));
                 }
             });
         }

@@ -150,7 +150,7 @@ impl LoadTracker {
     /// Another clone of the tracker still exists.
     pub fn finish(self) -> Result<LoadStats, Error> {
         let stats = Arc::try_unwrap(self.stats).map_err(|_| Error::new("the load is still running"))?;
-        stats.into_inner().map_err(|_| Error::new("a thread of the load panicked"))
+        Ok(stats.into_inner())
     }
 }
 

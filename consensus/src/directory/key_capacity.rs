@@ -11,7 +11,7 @@ use quorate_proto::v1::Reason;
 use super::Directory;
 
 /// Counts the replicas per node. `holders` lists a node once per replica.
-pub(crate) fn replicas_per_node(holders: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, u64> {
+pub fn replicas_per_node(holders: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, u64> {
     let mut replicas = BTreeMap::new();
     holders.into_iter().for_each(|node| *replicas.entry(node).or_default() += 1);
     replicas
@@ -66,7 +66,7 @@ impl Directory {
     }
 
     /// The number of keys that each node has guaranteed to hold, excluding one topic.
-    pub(crate) fn reserved_keys(&self, excluded: Option<TopicId>) -> BTreeMap<NodeId, u64> {
+    pub fn reserved_keys(&self, excluded: Option<TopicId>) -> BTreeMap<NodeId, u64> {
         let mut reserved = BTreeMap::new();
         for partition in self.partitions.values().filter(|partition| Some(partition.topic) != excluded) {
             let Some(topic) = self.topics.get(&partition.topic) else { continue };

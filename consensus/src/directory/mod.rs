@@ -16,7 +16,7 @@ mod access;
 mod apply;
 mod audit;
 mod command;
-pub(crate) mod groups;
+pub mod groups;
 mod key_capacity;
 mod leadership;
 mod membership;
@@ -45,13 +45,13 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::Failover;
 
 pub use apply::{Applied, ApplyOutcome};
-pub(crate) use audit::bounded;
+pub use audit::bounded;
 pub use audit::{AuditLog, Chain};
 pub use command::{CommandKind, Death, DirectoryCommand, Lease, Placement, REPLICATION_FACTOR};
 pub use groups::{
     ConsumerGroup, ConsumerGroups, GroupChange, GroupCommand, Member, MemberUpdate, Ownership, Subscription,
 };
-pub(crate) use key_capacity::replicas_per_node;
+pub use key_capacity::replicas_per_node;
 pub use membership::{Task, MAX_TASKS};
 pub use model::{Deletion, Node, Partition, Route, Topic};
 use operations::RecentOperations;

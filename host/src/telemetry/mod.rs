@@ -18,7 +18,6 @@ use std::time::{Duration, Instant};
 
 use metrics::Unit;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
-use parking_lot::Mutex;
 use quorate_tls::NodeTls;
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
@@ -94,7 +93,7 @@ pub fn init_logs(target: &LogTarget, filter: &str, format: LogFormat) -> Result<
         LogTarget::Stderr => BoxMakeWriter::new(io::stderr),
         LogTarget::File(path) => {
             let file = LogFile::open(path).map_err(|source| TelemetryError::File { path: path.clone(), source })?;
-            BoxMakeWriter::new(Mutex::new(file))
+            BoxMakeWriter::new(std::sync::Mutex::new(file))
         }
     };
     // Drop lines that cannot be written. The default reports the failure on stderr, and panics if that fails too.

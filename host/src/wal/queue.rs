@@ -154,7 +154,7 @@ impl Shared {
 
     /// Waits up to `timeout` for the log to stop, and returns whether it has.
     pub(super) fn stopped_within(&self, timeout: Duration) -> bool {
-        let state = self.state();
+        let mut state = self.state();
         let over = |state: &mut State| !state.stop && state.ended.is_none();
         self.watch.wait_while_for(&mut state, over, timeout);
         state.stop || state.ended.is_some()

@@ -3,7 +3,7 @@
 use quorate_consensus::directory::{CommandKind, Death, DirectoryCommand};
 use quorate_proto::control::{Permit, PermitKind};
 use quorate_proto::ids::OperationId;
-use quorate_proto::ids::{ConfigVersion, PartitionNo, PermitEpoch, ReplicaId, Term};
+use quorate_proto::ids::{ConfigVersion, PermitEpoch, ReplicaId, Term};
 use quorate_proto::time::LogTime;
 
 use super::*;

@@ -14,6 +14,8 @@ mod state;
 
 use std::time::Duration;
 
+use quorate_consensus::runbook::Runbook;
+
 use crate::arbiter::Cause;
 
 pub use classify::state_of;

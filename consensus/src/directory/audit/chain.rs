@@ -30,7 +30,7 @@ fn limits(chain: AuditChain) -> Limits {
 }
 
 /// Shortens the record's texts to the bounds of its chain, and clears the fields that the chain assigns.
-pub(crate) fn bounded(record: AuditRecord) -> AuditRecord {
+pub fn bounded(record: AuditRecord) -> AuditRecord {
     let shorten = |text: String, max: usize| match text.len() > max {
         true => truncate(&text, max - ELLIPSIS.len()).to_owned() + ELLIPSIS,
         false => text,
@@ -85,7 +85,7 @@ impl Chain {
     }
 
     /// Whether a retained record describes the same event as `other`.
-    pub(crate) fn has_event(&self, other: &AuditRecord) -> bool {
+    pub fn has_event(&self, other: &AuditRecord) -> bool {
         self.records.iter().rev().any(|record| record.is_same_event(other))
     }
 

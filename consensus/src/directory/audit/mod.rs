@@ -12,7 +12,7 @@ use quorate_proto::audit::RESULT_OK;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditChain, AuditRecord};
 
-pub(crate) use chain::bounded;
+pub use chain::bounded;
 pub use chain::Chain;
 
 /// The copy for the data nodes has this many bytes of the newest `admin` records.

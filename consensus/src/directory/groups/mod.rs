@@ -206,11 +206,11 @@ fn live_topic<'a>(topics: &'a BTreeMap<TopicId, Topic>, id: TopicId, name: &Grou
 }
 
 /// The refusal for a member, or a reset, whose topic has been deleted.
-pub(crate) fn topic_deleted(name: &GroupName) -> Refusal {
+pub fn topic_deleted(name: &GroupName) -> Refusal {
     refusal(Reason::UnknownTopic, "the topic was deleted", name, "see `quorate topic list --deleted`")
 }
 
 /// A refusal whose subject is the group.
-pub(crate) fn refusal(reason: Reason, what: impl Into<String>, name: &GroupName, action: &str) -> Refusal {
+pub fn refusal(reason: Reason, what: impl Into<String>, name: &GroupName, action: &str) -> Refusal {
     Refusal::new(reason, what, format!("group {name}"), action)
 }

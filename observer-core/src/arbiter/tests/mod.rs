@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use quorate_consensus::directory::{CommandKind, Directory, DirectoryCommand};
 use quorate_proto::control::{DiskSpace, Heartbeat, LastHeard, ObserverInfo, RejoinInfo, ReplicaReport, Role};
-use quorate_proto::ids::{LogIndex, PartitionNo, Ticket};
+use quorate_proto::ids::{LogIndex, Ticket};
 use quorate_proto::time::LogTime;
 
 use super::*;
@@ -28,7 +28,7 @@ struct Fixture {
 impl Fixture {
     /// Three connected nodes that each report a follower.
     fn new() -> Self {
-        let mut directory = crate::fixtures::directory_with_one_partition();
+        let directory = crate::fixtures::directory_with_one_partition();
         let timing = Timing::default();
         let now = BootTime(1_000_000_000_000);
         let view = ClusterView::new(3, &timing, now);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_consensus::directory::Partition;
+use quorate_consensus::runbook::Runbook;
 use quorate_proto::control::{DiskSpace, LogIntegrity, Role};
 use quorate_proto::ids::{NodeId, RaftGroupId, ReplicaId};
 
@@ -16,7 +17,7 @@ use crate::observer::health::RejoinBarrier;
 use crate::observer::nodes::{Registrar, Sessions};
 use crate::why::{
     explain, ChangeFacts, DiskState, Explanation, Facts, HandoffFacts, HealthFacts, LeaderFacts, ObserverFacts,
-    PermitFacts, Precision, ProcessState, Remark, ReplicaFacts, ReportFacts, Runbook, StallFacts, Timeouts,
+    PermitFacts, Precision, ProcessState, Remark, ReplicaFacts, ReportFacts, StallFacts, Timeouts,
 };
 
 /// An observer counts as unreachable after this many rounds without gossip from it.

@@ -1,7 +1,7 @@
 //! Tests of failover records: the phases add up even if points are missing or out of order.
 
 use quorate_proto::control::{LastServed, PermitKind};
-use quorate_proto::ids::{ConfigVersion, Incarnation, PartitionNo, ReplicaId, Term};
+use quorate_proto::ids::{ConfigVersion, Incarnation, ReplicaId, Term};
 
 use super::*;
 use crate::arbiter::Cause;
@@ -42,7 +42,7 @@ fn finished(failovers: &mut Failovers, directory: &Directory, view: &ClusterView
 fn phases_add_up_even_if_the_winning_permit_precedes_the_death() {
     let t = BootTime(1_000_000_000_000);
     let suspicion = Suspicion { cause: Cause::Silence, old_leader: None, last_healthy: t, detected_at: t + MS(300) };
-    let mut directory = crate::fixtures::directory_with_one_partition();
+    let directory = crate::fixtures::directory_with_one_partition();
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(1), suspicion, &directory, t + MS(310));
     failovers.on_death(RaftGroupId(2), suspicion, &directory, t + MS(400));
@@ -75,7 +75,7 @@ fn phases_add_up_even_if_the_winning_permit_precedes_the_death() {
 #[test]
 fn a_false_alarm_is_recorded_as_withdrawn_after_its_permit_expires() {
     let t = BootTime(1_000_000_000_000);
-    let mut directory = crate::fixtures::directory_with_one_partition();
+    let directory = crate::fixtures::directory_with_one_partition();
     let node = directory.partition(RaftGroupId(2)).expect("there").replicas[0].1;
     let was = Some(crate::arbiter::Leader { node, replica: ReplicaId(1), term: Term(3) });
     let suspicion = Suspicion { cause: Cause::Silence, old_leader: was, last_healthy: t, detected_at: t + MS(1_500) };
@@ -102,7 +102,7 @@ fn a_false_alarm_is_recorded_as_withdrawn_after_its_permit_expires() {
 #[test]
 fn a_new_suspicion_after_a_false_alarm_starts_a_new_failover() {
     let t = BootTime(1_000_000_000_000);
-    let mut directory = crate::fixtures::directory_with_one_partition();
+    let directory = crate::fixtures::directory_with_one_partition();
     let suspicion = Suspicion { cause: Cause::Silence, old_leader: None, last_healthy: t, detected_at: t + MS(300) };
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(1), suspicion, &directory, t + MS(310));
@@ -129,7 +129,7 @@ fn a_new_suspicion_after_a_false_alarm_starts_a_new_failover() {
 #[test]
 fn timings_that_arrive_before_the_lease_are_kept() {
     let t = BootTime(1_000_000_000_000);
-    let mut directory = crate::fixtures::directory_with_one_partition();
+    let directory = crate::fixtures::directory_with_one_partition();
     let suspicion = Suspicion { cause: Cause::Handoff, old_leader: None, last_healthy: t, detected_at: t };
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(7), suspicion, &directory, t);
@@ -159,7 +159,7 @@ fn timings_that_arrive_before_the_lease_are_kept() {
 #[test]
 fn a_failover_is_recorded_even_if_the_next_one_supersedes_it() {
     let t = BootTime(1_000_000_000_000);
-    let mut directory = crate::fixtures::directory_with_one_partition();
+    let directory = crate::fixtures::directory_with_one_partition();
     let first = Suspicion { cause: Cause::Handoff, old_leader: None, last_healthy: t, detected_at: t };
     let mut failovers = Failovers::default();
     failovers.on_permit(&permit(7), first, &directory, t);
@@ -177,7 +177,7 @@ fn a_failover_begins_when_the_old_leader_last_served() {
     let t = BootTime(1_000_000_000_000);
     let began = |cause: Cause, last_us: i64, waited: bool| {
         let suspicion = Suspicion { cause, old_leader: None, last_healthy: t, detected_at: t + MS(390) };
-        let mut directory = crate::fixtures::directory_with_one_partition();
+        let directory = crate::fixtures::directory_with_one_partition();
         let mut failovers = Failovers::default();
         failovers.on_permit(&permit(1), suspicion, &directory, t + MS(400));
         let lease = Lease { replica: ReplicaId(1), term: Term(3), epoch: PermitEpoch(1), incarnation: Incarnation(1) };
