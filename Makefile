@@ -25,11 +25,11 @@ run:             ## build, and start a cluster on this machine; Ctrl-C stops it
 	@$(CARGO) build --bin quorate
 	@exec $${CARGO_TARGET_DIR:-target}/debug/quorate dev
 
-test:            ## the checks and tests that every change must pass
-	@.ci/parts format lint docs build tests leftovers
+test:            ## the checks and tests that every change must pass; SLOWEST=20 prints the slowest
+	@.ci/parts format lint build tests doctests leftovers
 
 test-long:       ## all other tests: thousands of seeds, mutants, faults that need root; ONLY=name filters
-	@.ci/parts deny build long leftovers
+	@.ci/parts $(if $(ONLY),,deny docs book fuzz_targets) build long leftovers
 
 chaos:           ## run the weekly chaos job on a private cluster, and print the report's path
 	@$(CARGO) build --bin quorate

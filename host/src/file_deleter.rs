@@ -216,23 +216,16 @@ fn truncate_and_unlink(path: &Path, mut pause: impl FnMut()) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use super::*;
 
     /// Waits until the directory contains exactly these files.
     fn until_only(dir: &Path, names: &[&str]) {
-        let began = Instant::now();
-        loop {
+        quorate_testing::until("the deletions", || {
             let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
             let mut left: Vec<_> = entries.collect();
             left.sort();
-            if left == names {
-                return;
-            }
-            assert!(began.elapsed() < Duration::from_secs(60), "{left:?}");
-            thread::sleep(PAUSE);
-        }
+            (left == names).then_some(()).ok_or(left.join(" "))
+        });
     }
 
     #[test]

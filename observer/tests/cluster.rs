@@ -1,6 +1,5 @@
 //! Runs three observers in one process, with real logs, and tests their gRPC services.
 
-use std::future::Future;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::Duration;
@@ -20,6 +19,7 @@ use quorate_proto::v1::directory_client::DirectoryClient;
 use quorate_proto::v1::groups_client::GroupsClient;
 use quorate_proto::v1::join_response::Kind;
 use quorate_proto::v1::{self, CreateTopicRequest, ListNodesRequest, WatchRoutesRequest};
+use quorate_testing::eventually;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -58,17 +58,6 @@ fn configs(dir: &Path) -> Vec<ObserverConfig> {
 
 fn channel(address: SocketAddr) -> Channel {
     Channel::from_shared(format!("http://{address}")).expect("an address").connect_lazy()
-}
-
-/// Repeats `ask` until it returns a value, for about 30 s at most.
-async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
-    for _ in 0..1_500 {
-        if let Some(found) = ask().await {
-            return found;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("never saw {what}");
 }
 
 fn hello(node: u64) -> Hello {
@@ -113,7 +102,7 @@ impl Session {
 }
 
 async fn leader(configs: &[ObserverConfig]) -> SocketAddr {
-    until("a leader", || async {
+    eventually("a leader", async || {
         for config in configs {
             let answer = DirectoryClient::new(channel(config.listen)).list_nodes(ListNodesRequest {}).await;
             if answer.is_ok_and(|nodes| nodes.get_ref().authoritative) {
@@ -156,7 +145,7 @@ async fn observers_register_nodes_create_topics_push_routes_and_accept_exit_noti
             sessions.push((node, config.listen, Session::open(config.listen, hello(node)).await));
         }
     }
-    let made = until("the topic", || async { create(leader, 2).await.ok() }).await;
+    let made = eventually("the topic", async || create(leader, 2).await.ok()).await;
     assert_eq!((made.name.as_str(), made.partitions), ("default/orders", 2));
     assert_eq!(create(leader, 2).await.expect("repeated").topic_id, made.topic_id);
     let elsewhere = create(follower, 2).await.expect_err("not the leader");
@@ -284,7 +273,7 @@ async fn silence_before_removal(leader: SocketAddr, id: u8, freeze: bool) -> Dur
     assert!(matches!(member.next().await, Kind::Assignment(all) if all.grants.len() == 2));
     control.send(freeze).expect("the proxy runs");
     let (client, longest) = (GroupsClient::new(channel(leader)), std::cell::Cell::new(0));
-    until("the removal", || async {
+    eventually("the removal", async || {
         let group = client.clone().describe_group(v1::DescribeGroupRequest { group: "g".to_owned() }).await;
         let members = group.expect("the group exists").into_inner().members;
         longest.set(members.iter().map(|member| member.silent_ms).fold(longest.get(), u64::max));
@@ -331,7 +320,7 @@ async fn exits(leader: SocketAddr, follower: SocketAddr) {
     let logged = client.exit_notice(notice(SECRET)).await.expect("answers").into_inner();
     assert!(logged.logged && logged.incarnation == 1, "{logged:?}");
     // The follower soon applies the death, and then acknowledges a repeated notice.
-    until("the death everywhere", || async {
+    eventually("the death everywhere", async || {
         let mut client = SessionClient::new(channel(follower));
         client.exit_notice(notice(SECRET)).await.ok().filter(|answer| answer.get_ref().logged)
     })

@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 /// Crate → our crates that it may depend on.
 const ALLOWED: &[(&str, &[&str])] = &[
+    ("quorate-testing", &[]),
     ("quorate-proto", &[]),
     ("quorate-tls", &["quorate-proto"]),
     ("quorate-consensus", &["quorate-proto"]),

@@ -142,6 +142,6 @@ mod tests {
         let holder = Reloading::watch(Vec::new(), |_| Ok(())).unwrap();
         let state = Arc::downgrade(&holder.state);
         drop((holder.clone(), holder));
-        crate::tests::wait_until(|| state.upgrade().is_none());
+        quorate_testing::until("the thread to end", || state.upgrade().is_none());
     }
 }

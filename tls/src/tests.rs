@@ -3,9 +3,10 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_proto::ids::{ClusterId, NodeId};
+use quorate_testing::{eventually, until};
 use tempfile::TempDir;
 use tokio::io::{AsyncWriteExt, DuplexStream};
 
@@ -15,14 +16,6 @@ use crate::*;
 const CLUSTER: ClusterId = ClusterId(0xab);
 const HOUR: Duration = Duration::from_secs(3_600);
 const ADDRESS: &str = "localhost:1";
-
-pub(crate) fn wait_until(condition: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < Duration::from_secs(60), "timed out");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
 
 fn node(id: u64) -> Identity {
     Identity::node(CLUSTER, NodeId(id))
@@ -231,24 +224,19 @@ async fn the_ca_is_rotated_through_a_bundle_and_a_broken_file_changes_nothing() 
     // The new certificate does not chain to the old bundle.
     let renewed = issue(&new, &node(1));
     renewed.write(&files.cert_file, &files.key_file).unwrap();
-    wait_until(|| server.status().reload_failure.is_some_and(|error| error.to_string().contains("trusted CA")));
+    until("a reload", || server.status().reload_failure.is_some_and(|error| error.to_string().contains("trusted CA")));
     assert_eq!(server.status().authority, *old.info());
     assert_eq!(visit(&server, Listener::Clients, &user).await.1, Ok(()));
 
     write_public(&files.ca_file, both.as_bytes()).unwrap();
-    wait_until(|| server.status().reload_failure.is_none());
+    until("a reload", || server.status().reload_failure.is_none());
     assert_eq!((server.status().certificate, &server.status().authority), (renewed.info, new.info()));
     assert_eq!(visit(&server, Listener::Clients, &user).await.1, Ok(()));
 
-    let deadline = Instant::now() + Duration::from_secs(60);
     write_public(&files.ca_file, new.cert_pem().as_bytes()).unwrap();
-    while visit(&server, Listener::Clients, &user).await.1.is_ok() {
-        assert!(Instant::now() < deadline, "the old CA is still trusted");
-    }
+    eventually("a refusal of the old CA", async || visit(&server, Listener::Clients, &user).await.1.is_err()).await;
     issue(&new, &alice()).write(cert_file, key_file).unwrap();
-    while visit(&server, Listener::Clients, &user).await.1.is_err() {
-        assert!(Instant::now() < deadline, "the client has not reloaded its certificate");
-    }
+    eventually("the client's reload", async || visit(&server, Listener::Clients, &user).await.1.is_ok()).await;
 }
 
 #[test]
@@ -257,7 +245,7 @@ fn a_renewed_certificate_must_keep_the_advertised_hosts() {
     let (_folder, files) = write(&ca, &issue(&ca, &node(1)));
     let server = NodeTls::load_advertised(&files, node(1), &["uncovered:1".into(), ADDRESS.into()]).unwrap();
     ca.issue(&node(1), &["db".into()], HOUR).unwrap().write(&files.cert_file, &files.key_file).unwrap();
-    wait_until(|| server.status().reload_failure.is_some_and(|error| error.to_string().contains(ADDRESS)));
+    until("a reload", || server.status().reload_failure.is_some_and(|error| error.to_string().contains(ADDRESS)));
     assert!(server.status().certificate.covers(ADDRESS));
 }
 

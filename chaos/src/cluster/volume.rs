@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn a_frozen_volume_is_removed_when_its_owner_is_killed() {
         if let Some(why) = unavailable() {
-            return eprintln!("skipped: {why}");
+            return quorate_testing::skip(&why);
         }
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("log");

@@ -11,9 +11,7 @@ use crate::common::{binary, cluster, pipe, quorate, quorate_offline, until, Comm
 
 /// Waits until all the processes have exited.
 fn wait_gone(pids: &[ProcessId]) {
-    while pids.iter().any(|pid| pid.is_alive()) {
-        std::thread::yield_now();
-    }
+    until("the processes to exit", || !pids.iter().any(|pid| pid.is_alive()));
 }
 
 fn dev(data: &std::path::Path, base: u16) -> CommandOutput {

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_chaos::cluster::layout::{FileLayout, NODES};
 use quorate_chaos::cluster::volume::Volume;
@@ -11,9 +11,7 @@ use quorate_chaos::cluster::Cluster;
 use quorate_chaos::measure::metrics::sample;
 use serde_json::Value;
 
-use crate::common::{self, can_mount, pipe, quorate};
-
-const LIMIT: Duration = Duration::from_secs(90);
+use crate::common::{self, can_mount, pipe, quorate, until};
 
 /// Size of a node's data directory in MiB. `quorate dev` uses thresholds of 128 and 64 MiB, and 16 MiB of ballast.
 const DATA: u64 = 320;
@@ -39,16 +37,7 @@ fn disk_of(cluster: &Cluster, node: u64) -> String {
 }
 
 fn leader(cluster: &Cluster) -> Value {
-    let done = quorate(cluster, &["partition", "describe", "safe/0", "--output", "json"]);
-    serde_json::from_str(done.text().lines().last().unwrap_or_default()).unwrap_or(Value::Null)
-}
-
-fn until(what: &str, mut reached: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !reached() {
-        assert!(started.elapsed() < LIMIT, "{what}: timed out");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    common::describe_partition(cluster, "safe/0")
 }
 
 fn rows(from: usize, to: usize) -> String {
@@ -180,7 +169,7 @@ fn observers_with_full_disks_refuse_topics_but_still_elect_leaders() {
     until("the ballasts", || ballasts.iter().all(|path| path.exists()));
     let leads = |node: &&Value| node["role"] == "observer" && node["state"] == "leader";
     let observer_leader = || nodes(&cluster)["nodes"].as_array()?.iter().find(leads)?["id"].as_u64();
-    let first = common::until("an observer leader", observer_leader);
+    let first = until("an observer leader", observer_leader);
     fill(&cluster.volumes()[first as usize - 1]);
     until("another observer leader", || observer_leader().is_some_and(|now| now != first));
     until("its ballast is released", || !ballasts[first as usize - 1].exists());

@@ -16,7 +16,7 @@ use rand::{Rng, SeedableRng};
 use tokio::runtime::Runtime;
 
 use crate::common::{
-    cluster_with_config, kill_nodes, pipe, quorate, runtime, scrape, split_rows, until, CommandOutput,
+    cluster_with_config, eventually, kill_nodes, pipe, quorate, runtime, scrape, split_rows, until, CommandOutput,
 };
 
 /// Runs `outcome` or `resolve` for a key. Returns the command's output and the outcome's name.
@@ -219,11 +219,8 @@ fn wait_for_more(cluster: &Cluster, more: u64) {
             let ends = quorate_chaos::audit::end_offsets(&client, "orders").await.unwrap_or_else(|e| panic!("{e}"));
             ends.iter().map(|(_, end)| end.0).sum::<u64>()
         };
-        let (before, started) = (published().await, Instant::now());
-        while published().await < before + more {
-            assert!(started.elapsed() < Duration::from_secs(60), "nothing is published");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let before = published().await;
+        eventually("more records", async || published().await >= before + more).await;
     });
 }
 

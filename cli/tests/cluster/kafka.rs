@@ -6,7 +6,7 @@ use std::process::Command;
 use quorate_chaos::cluster::{Cluster, LaunchOptions};
 use quorate_client::{LogTime, Partitioner, Record, Retention, StartAt};
 
-use crate::common::{binary, cluster, cluster_with_config, runtime, CommandOutput};
+use crate::common::{binary, cluster, cluster_with_config, pytest, runtime};
 
 /// Runs `kafka/clients/run.py` with these arguments for pytest, and returns its output.
 pub fn run_clients(cluster: &Cluster, args: &[&str]) -> String {
@@ -17,10 +17,7 @@ pub fn run_clients(cluster: &Cluster, args: &[&str]) -> String {
     command.env("QUORATE", binary()).env("QUORATE_DATA", &cluster.files().root);
     command.env("QUORATE_OBSERVERS", cluster.observers().join(","));
     command.env("KAFKA_BOOTSTRAP", cluster.ports().bootstrap_servers());
-    let done = CommandOutput::from(command.output().expect("python3 is installed"));
-    for line in done.text().lines().filter(|line| line.starts_with("SKIPPED")) {
-        crate::common::skipped(line);
-    }
+    let done = pytest(&mut command);
     assert!(done.status.success(), "{}\n{}\n{}", done.text(), done.stderr, cluster.logs());
     done.text()
 }

@@ -3,14 +3,12 @@
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_chaos::cluster::Cluster;
 use serde_json::Value;
 
-use crate::common::{cluster, pipe, quorate};
-
-const LIMIT: Duration = Duration::from_secs(90);
+use crate::common::{cluster, describe_partition, pipe, quorate, until, wait_for_partition};
 
 fn start(cluster: &mut Cluster, observers: bool, nodes: &[u64]) {
     if observers {
@@ -24,26 +22,13 @@ fn start(cluster: &mut Cluster, observers: bool, nodes: &[u64]) {
 }
 
 fn describe(cluster: &Cluster) -> Value {
-    let done = quorate(cluster, &["partition", "describe", "safe/0", "--output", "json"]);
-    serde_json::from_str(done.text().lines().last().unwrap_or_default()).unwrap_or(Value::Null)
-}
-
-fn until(cluster: &Cluster, what: &str, reached: impl Fn(&Value) -> bool) {
-    let started = Instant::now();
-    loop {
-        let now = describe(cluster);
-        if reached(&now) {
-            return;
-        }
-        assert!(started.elapsed() < LIMIT, "{what}: timed out; last state: {now}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    describe_partition(cluster, "safe/0")
 }
 
 /// A leader that never returns stays listed until its death is proven. Tests that expect no leader therefore need a
 /// known one.
 fn move_leader_to_node_1(cluster: &Cluster) {
-    until(cluster, "led by node-1", |p| {
+    wait_for_partition(cluster, "safe/0", "led by node-1", |p| {
         let led = p["leader"] == "node-1";
         if !led && !p["leader"].is_null() {
             // The handoff may be refused at first; the next iteration retries.
@@ -85,7 +70,9 @@ fn what_was_acknowledged_survives(damage: impl Fn(&Cluster, &PathBuf, u64)) {
     let before = used_bytes(&log);
 
     start(&mut cluster, true, &[1, 2]);
-    until(&cluster, "nodes 1 and 2 lead it", |p| !p["leader"].is_null() && p["authoritative"] == true);
+    wait_for_partition(&cluster, "safe/0", "nodes 1 and 2 lead it", |p| {
+        !p["leader"].is_null() && p["authoritative"] == true
+    });
     publish(&cluster, 50, 150);
     let led = describe(&cluster);
     let (epoch, term) = (led["permit_epoch"].as_u64().expect("a leader"), led["term"].as_u64().expect("in a term"));
@@ -94,7 +81,9 @@ fn what_was_acknowledged_survives(damage: impl Fn(&Cluster, &PathBuf, u64)) {
     damage(&cluster, &log, before);
 
     start(&mut cluster, true, &[1, 3]);
-    until(&cluster, "two elections were tried", |p| p["permit_epoch"].as_u64() >= Some(epoch + 2));
+    wait_for_partition(&cluster, "safe/0", "two elections were tried", |p| {
+        p["permit_epoch"].as_u64() >= Some(epoch + 2)
+    });
     let now = describe(&cluster);
     // The previous leader may still be listed with its old term, because no observer saw its lease end.
     let elected = !now["leader"].is_null() && now["term"].as_u64() != Some(term);
@@ -103,7 +92,9 @@ fn what_was_acknowledged_survives(damage: impl Fn(&Cluster, &PathBuf, u64)) {
     assert!(output.contains("lost flushed entries"), "the event is logged: {output}");
 
     start(&mut cluster, false, &[2]);
-    until(&cluster, "a leader that has everything", |p| !p["leader"].is_null() && p["authoritative"] == true);
+    wait_for_partition(&cluster, "safe/0", "a leader that has everything", |p| {
+        !p["leader"].is_null() && p["authoritative"] == true
+    });
     let read = quorate(&cluster, &["consume", "safe", "--from", "earliest", "--count", "150", "--timeout", "30s"]).ok();
     let mut rows: Vec<String> = read.text().lines().map(str::to_owned).collect();
     rows.sort_unstable();
@@ -150,13 +141,15 @@ fn replicas_with_suspect_logs_elect_only_when_all_are_present() {
         std::fs::write(&marker, "a test's disk error").unwrap_or_else(|e| panic!("{}: {e}", marker.display()));
     }
     start(&mut cluster, true, &[1, 2]);
-    until(&cluster, "two nodes are up", |p| {
+    wait_for_partition(&cluster, "safe/0", "two nodes are up", |p| {
         let up = |r: &&Value| r["state"] != "down" && r["state"] != "unknown";
         p["replicas"].as_array().is_some_and(|all| all.iter().filter(up).count() == 2)
     });
     assert!(describe(&cluster)["leader"].is_null(), "two of three suspect logs prove nothing");
     start(&mut cluster, false, &[3]);
-    until(&cluster, "a leader by all-replica recovery", |p| !p["leader"].is_null() && p["authoritative"] == true);
+    wait_for_partition(&cluster, "safe/0", "a leader by all-replica recovery", |p| {
+        !p["leader"].is_null() && p["authoritative"] == true
+    });
     publish(&cluster, 100, 110);
     let read = quorate(&cluster, &["consume", "safe", "--from", "earliest", "--count", "110", "--timeout", "30s"]).ok();
     assert_eq!(read.text().lines().count(), 110);
@@ -181,15 +174,10 @@ fn break_glass_needs_a_plan_and_is_audited() {
         std::fs::write(&marker, "a test's disk error").unwrap_or_else(|e| panic!("{}: {e}", marker.display()));
     }
     start(&mut cluster, true, &[1, 2]);
-    let started = Instant::now();
-    let plan = loop {
+    let plan = until("a plan", || {
         let preview = break_glass(&cluster, &[]);
-        if preview.code() == 0 {
-            break preview.json();
-        }
-        assert!(started.elapsed() < LIMIT, "no plan was ever shown: {}", preview.stderr);
-        std::thread::sleep(Duration::from_millis(300));
-    };
+        preview.status.success().then(|| preview.json()).ok_or(preview.stderr)
+    });
     assert_eq!(plan["done"], false);
     let effect = plan["effect"].to_string();
     assert!(effect.contains("node-2: log up to") && effect.contains("node-3: log unknown"), "{effect}");
@@ -199,7 +187,9 @@ fn break_glass_needs_a_plan_and_is_audited() {
     let token = plan["plan"].as_str().expect("a token").to_owned();
     let done = break_glass(&cluster, &["--plan", &token]).ok().json();
     assert_eq!(done["done"], true, "{done}");
-    until(&cluster, "the named node leads", |p| p["leader"] == "node-2" && p["authoritative"] == true);
+    wait_for_partition(&cluster, "safe/0", "the named node leads", |p| {
+        p["leader"] == "node-2" && p["authoritative"] == true
+    });
     publish(&cluster, 100, 110);
     let audit = quorate(&cluster, &["audit", "show"]).ok().text();
     assert!(audit.contains("partition break-glass") && audit.contains("safe/0"), "{audit}");
@@ -228,7 +218,7 @@ fn an_unreadable_wal_is_set_aside_and_its_replicas_catch_up() {
     file.write_all_at(&vec![0; 2 << 20], 4 << 20).expect("writable");
 
     start(&mut cluster, true, &[1, 2, 3]);
-    until(&cluster, "three replicas that vote", |p| {
+    wait_for_partition(&cluster, "safe/0", "three replicas that vote", |p| {
         let is_healthy = |r: &Value| r["state"] == "leader" || r["state"] == "follower";
         p["replicas"].as_array().is_some_and(|all| all.len() == 3 && all.iter().all(is_healthy))
     });
@@ -263,17 +253,18 @@ fn partitions_wait_for_unmounted_wal_disks() {
     rename("wal", "unmounted");
     start(&mut cluster, true, &[1, 2, 3]);
     let why = |cluster: &Cluster| quorate(cluster, &["why", "safe/0", "--output", "json"]).text().to_lowercase();
-    let started = Instant::now();
-    while !why(&cluster).contains("needs_operator") {
+    until("`why` to ask for an operator", || {
         assert!(describe(&cluster)["state"] != "serving", "the partition restarted empty");
-        assert!(started.elapsed() < LIMIT, "`why` does not ask for an operator: {}", why(&cluster));
-        std::thread::sleep(Duration::from_millis(300));
-    }
+        let answer = why(&cluster);
+        answer.contains("needs_operator").then_some(()).ok_or(answer)
+    });
     cluster.kill_all();
     rename("wal", "empty");
     rename("unmounted", "wal");
     start(&mut cluster, true, &[1, 2, 3]);
-    until(&cluster, "a leader that has everything", |p| !p["leader"].is_null() && p["authoritative"] == true);
+    wait_for_partition(&cluster, "safe/0", "a leader that has everything", |p| {
+        !p["leader"].is_null() && p["authoritative"] == true
+    });
     let read = quorate(&cluster, &["consume", "safe", "--from", "earliest", "--count", "100", "--timeout", "30s"]).ok();
     assert_eq!(read.text().lines().count(), 100);
     publish(&cluster, 100, 110);

@@ -1,15 +1,12 @@
 //! `quorate why` on a real cluster: healthy, with one replica down, and without a majority of replicas or observers.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use quorate_chaos::cluster::process::Signal;
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use serde_json::Value;
 
-use crate::common::{cluster, kill_nodes, quorate, runtime};
-
-const LIMIT: Duration = Duration::from_secs(60);
+use crate::common::{cluster, kill_nodes, quorate, runtime, until};
 
 /// The explanation of a partition, and the exit code.
 fn why(cluster: &Cluster) -> (Value, i32) {
@@ -18,36 +15,27 @@ fn why(cluster: &Cluster) -> (Value, i32) {
 }
 
 /// Waits for a state, and checks that the runbooks that it names exist.
-fn until(cluster: &Cluster, state: &str) -> (Value, i32) {
-    let started = Instant::now();
-    loop {
-        let (answer, code) = why(cluster);
-        let output = &answer["explanations"][0];
-        if output["state"] == state {
-            let remarks = output["remarks"].as_array().cloned().unwrap_or_default();
-            for page in remarks.iter().chain([output]).filter_map(|part| part["runbook"].as_str()) {
-                let path = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").join(page);
-                assert!(path.is_file(), "{page} does not exist");
-            }
-            return (answer, code);
-        }
-        assert!(started.elapsed() < LIMIT, "{state} was never reported; last answer: {answer}");
-        std::thread::sleep(Duration::from_millis(50));
+fn wait_for_state(cluster: &Cluster, state: &str) -> (Value, i32) {
+    let (answer, code) = until(state, || match why(cluster) {
+        (answer, code) if answer["explanations"][0]["state"] == state => Ok((answer, code)),
+        (answer, _) => Err(answer),
+    });
+    let output = &answer["explanations"][0];
+    let remarks = output["remarks"].as_array().cloned().unwrap_or_default();
+    for page in remarks.iter().chain([output]).filter_map(|part| part["runbook"].as_str()) {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").join(page);
+        assert!(path.is_file(), "{page} does not exist");
     }
+    (answer, code)
 }
 
 /// Waits until all partitions serve. A new leader reports that only with its next heartbeat.
 fn all_serve(cluster: &Cluster) {
-    let started = Instant::now();
-    loop {
+    until("all partitions to serve", || {
         let done = quorate(cluster, &["why", "--output", "json"]);
         let answer = done.json();
-        if done.code() == 0 && answer["explanations"].as_array().is_some_and(Vec::is_empty) {
-            return;
-        }
-        assert!(started.elapsed() < LIMIT, "{answer}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        (done.code() == 0 && answer["explanations"].as_array().is_some_and(Vec::is_empty)).then_some(()).ok_or(answer)
+    });
 }
 
 fn fits_on_80_columns(cluster: &Cluster, args: &[&str]) -> String {
@@ -61,7 +49,7 @@ fn fits_on_80_columns(cluster: &Cluster, args: &[&str]) -> String {
 fn why_names_the_missing_nodes_and_the_next_action() {
     let mut cluster = cluster();
     all_serve(&cluster);
-    let (answer, code) = until(&cluster, "serving");
+    let (answer, code) = wait_for_state(&cluster, "serving");
     let output = &answer["explanations"][0];
     assert_eq!((code, &output["serving"], &answer["authoritative"]), (0, &Value::from(true), &Value::from(true)));
     let leader = output["leader"].as_str().expect("a leader").to_owned();
@@ -73,14 +61,14 @@ fn why_names_the_missing_nodes_and_the_next_action() {
     let leading = leader.trim_start_matches("node-").parse::<u64>().expect("a number");
     let follower = leading % 3 + 1;
     kill_nodes(&cluster, &[follower]);
-    let (answer, code) = until(&cluster, "serving_degraded");
+    let (answer, code) = wait_for_state(&cluster, "serving_degraded");
     assert_eq!(code, 0, "one of three may be missing: {answer}");
     let missing = format!("node-{follower}");
     let named = answer["explanations"][0]["remarks"][0]["text"].as_str().unwrap_or_default().to_owned();
     assert!(named.starts_with(&missing), "{named}");
 
     kill_nodes(&cluster, &[follower % 3 + 1]);
-    let (answer, code) = until(&cluster, "no_majority");
+    let (answer, code) = wait_for_state(&cluster, "no_majority");
     assert_eq!(code, 10, "{answer}");
     let text = fits_on_80_columns(&cluster, &["why", "orders/0"]);
     for part in ["waits", "next", "do", "docs/runbooks/node-dead.md", missing.as_str()] {
@@ -95,7 +83,7 @@ fn why_names_the_missing_nodes_and_the_next_action() {
             view.pid("observer", id).await.unwrap_or_else(|e| panic!("{e}")).kill().expect("a running process");
         }
     });
-    let (answer, code) = until(&cluster, "observers_without_majority");
+    let (answer, code) = wait_for_state(&cluster, "observers_without_majority");
     assert_eq!(
         (code, answer["authoritative"].as_bool(), answer["observer"].as_str()),
         (10, Some(false), Some("observer-3"))
@@ -103,11 +91,7 @@ fn why_names_the_missing_nodes_and_the_next_action() {
     let named = |answer: &Value| {
         answer["explanations"][0]["summary"].as_str().is_some_and(|what| what.contains("observer-1 and observer-2"))
     };
-    let started = Instant::now();
-    while !named(&why(&cluster).0) {
-        assert!(started.elapsed() < LIMIT, "{}", why(&cluster).0);
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    until("`why` to name both observers", || named(&why(&cluster).0));
     let text = fits_on_80_columns(&cluster, &["why", "orders/0"]);
     for part in ["observer-1 and observer-2", "docs/runbooks/observers-lost.md", "from observer-3 alone (no majority)"]
     {
@@ -118,7 +102,7 @@ fn why_names_the_missing_nodes_and_the_next_action() {
         cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
     }
     cluster.dev_pid().expect("runs").signal(Signal::CONT).expect("our child");
-    until(&cluster, "serving");
+    wait_for_state(&cluster, "serving");
     let slo = quorate(&cluster, &["slo", "--output", "json"]).ok().json();
     assert!(slo["summary"]["window_s"].as_f64() > Some(0.0), "{slo}");
 

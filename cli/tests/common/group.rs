@@ -1,7 +1,5 @@
 //! A consumer group of real processes under an audited load.
 
-use std::time::Instant;
-
 use quorate_chaos::audit::Ledger;
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::group::{Behaviour, Event, GroupAudit, GroupLoad};
@@ -47,14 +45,7 @@ impl GroupTest {
 
     /// Waits for the first event that matches.
     pub async fn wait_for(&self, what: &str, matches: impl Fn(&Event) -> bool) -> Event {
-        let started = Instant::now();
-        loop {
-            if let Some(event) = self.group.events().iter().find(|event| matches(event)) {
-                return event.clone();
-            }
-            assert!(started.elapsed() < super::LIMIT, "{what}: timed out");
-            tokio::time::sleep(super::POLL).await;
-        }
+        super::eventually(what, async || self.group.events().iter().find(|event| matches(event)).cloned()).await
     }
 
     pub async fn stop_load(&mut self) -> Ledger {

@@ -8,28 +8,12 @@ pub mod group;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
 
 use quorate_chaos::cluster::process::{ProcessId, Signal};
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::workload::orders;
+pub use quorate_testing::{eventually, has_programs, skip, until};
 use serde_json::Value;
-
-/// Longest wait for a condition, on a loaded machine.
-const LIMIT: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(50);
-
-/// Polls until `poll` returns a value. Panics after two minutes.
-pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(found) = poll() {
-            return found;
-        }
-        assert!(started.elapsed() < LIMIT, "{what}: timed out");
-        std::thread::sleep(POLL);
-    }
-}
 
 /// The binary under test.
 pub fn binary() -> &'static Path {
@@ -52,16 +36,12 @@ pub fn cluster_with_config(line: &str) -> Cluster {
         cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
         cluster.start_process("server", id).unwrap_or_else(|e| panic!("{e}"));
     }
-    let started = std::time::Instant::now();
     let led = |partition: u32| {
         let place = format!("orders/{partition}");
         let found = quorate(&cluster, &["partition", "describe", &place, "--output", "json"]);
         found.code() == 0 && found.json()["authoritative"] == true && !found.json()["leader"].is_null()
     };
-    while !(0..3).all(led) {
-        assert!(started.elapsed() < std::time::Duration::from_secs(60), "no leaders\n{}", cluster.logs());
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
+    until("the leaders", || (0..3).all(led).then_some(()).ok_or_else(|| cluster.logs()));
     cluster
 }
 
@@ -186,19 +166,37 @@ pub fn peak_memory_mib(pid: ProcessId) -> u64 {
     peak.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
 }
 
-/// Whether this process can mount file systems. Prints `skipped` and the reason if it cannot.
+/// Whether this process can mount file systems. Skips the test otherwise.
 pub fn can_mount() -> bool {
     let reason = quorate_chaos::cluster::volume::unavailable();
     if let Some(reason) = &reason {
-        skipped(reason);
+        skip(reason);
     }
     reason.is_none()
 }
 
-/// Reports that the current test cannot run here. Writes to the real standard error, which the harness does not
-/// capture.
-pub fn skipped(reason: &str) {
-    use std::io::Write;
-    let thread = std::thread::current();
-    let _ = writeln!(std::io::stderr(), "skipped {}: {reason}", thread.name().unwrap_or("a test"));
+/// Runs a `run.py` that starts pytest, and skips what pytest has skipped.
+pub fn pytest(command: &mut Command) -> CommandOutput {
+    let done = CommandOutput::from(command.output().expect("python3 is installed"));
+    done.text().lines().filter_map(|line| line.strip_prefix("SKIPPED ")).for_each(skip);
+    done
+}
+
+/// Polls `partition describe` until the description meets a condition, and returns it.
+#[track_caller]
+pub fn wait_for_partition(cluster: &Cluster, place: &str, what: &str, reached: impl Fn(&Value) -> bool) -> Value {
+    until(what, || {
+        let now = describe_partition(cluster, place);
+        if reached(&now) {
+            Ok(now)
+        } else {
+            Err(now)
+        }
+    })
+}
+
+/// The JSON of `partition describe`, which is an error if the observers do not answer.
+pub fn describe_partition(cluster: &Cluster, place: &str) -> Value {
+    let done = quorate(cluster, &["partition", "describe", place, "--output", "json"]);
+    serde_json::from_str(done.text().lines().last().unwrap_or_default()).unwrap_or(Value::Null)
 }

@@ -20,7 +20,7 @@ use quorate_client::{DeliveryFuture, KeyOutcome, Producer, Receipt, Record, Send
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::common::{cluster, quorate, runtime};
+use crate::common::{cluster, eventually, quorate, runtime};
 
 const TOPIC: &str = "accounts";
 const RUN: u64 = 4;
@@ -169,14 +169,6 @@ impl Application {
     }
 }
 
-async fn wait_for(what: &str, holds: impl AsyncFn() -> bool) {
-    let began = Instant::now();
-    while !holds().await {
-        assert!(began.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-}
-
 /// After `after` more acknowledgements, kills the leader, or pauses its host until another node leads. Then stops the
 /// creation of records.
 async fn fail_over(app: &Application, view: &ClusterView, pause: bool, after: u64) {
@@ -190,11 +182,11 @@ async fn fail_over(app: &Application, view: &ClusterView, pause: bool, after: u6
     // Accounts keep their windows full, except while they resolve records. On a slow machine some account is always
     // resolving, so wait for any record in flight and not for full windows.
     let due = app.acknowledged() + after;
-    wait_for("records in flight", async || app.acknowledged() >= due && app.in_flight.load(Relaxed) > 0).await;
+    eventually("records in flight", async || app.acknowledged() >= due && app.in_flight.load(Relaxed) > 0).await;
     if pause { signal_all(&host, Signal::STOP) } else { signal_all(&host[1..], Signal::KILL) }
         .unwrap_or_else(|e| panic!("{e}"));
     let moved = async || view.partition(TOPIC, 0).await.is_ok_and(|now| now.term > before.term && now.leader_node > 0);
-    wait_for("another leader", moved).await;
+    eventually("another leader", moved).await;
     if pause {
         host.reverse();
         signal_all(&host, Signal::CONT).unwrap_or_else(|e| panic!("{e}"));

@@ -58,7 +58,7 @@ fn every_built_in_plan_passes_or_is_a_known_failure() {
             drill["known_failure"].is_string() && reasons.iter().all(|reason| reason.to_string().contains("(limit "))
         }
         Some("skipped") if !privileged || drill["reasons"].to_string().contains("kcat is missing") => {
-            common::skipped(&format!("{}: {}", drill["name"], drill["reasons"]));
+            common::skip(&format!("{}: {}", drill["name"], drill["reasons"]));
             true
         }
         _ => false,

@@ -11,7 +11,7 @@ use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::workload::LoadStats;
 
 use crate::common::{self, cluster, cluster_with_config, quorate, runtime};
-use crate::load::{audit, start_load, until};
+use crate::load::{audit, start_load, wait_for_load};
 
 fn inject(cluster: &Cluster, fault: Fault) -> Report {
     let settings = FailoverSettings::new(fault, 3);
@@ -78,7 +78,7 @@ fn publishing_stops_without_an_observer_majority_and_resumes_with_one() {
     let runtime = runtime();
     let (load, from) = runtime.block_on(start_load(&cluster, "leases", 1, 200.0));
     let seen = |progress: &LoadStats| progress.ledger.acknowledged();
-    runtime.block_on(until(&load, "a steady load", Duration::from_secs(30), |p| seen(p) > 200));
+    runtime.block_on(wait_for_load(&load, "a steady load", |p| seen(p) > 200));
     runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let view = ClusterView::new(&client);
@@ -90,7 +90,7 @@ fn publishing_stops_without_an_observer_majority_and_resumes_with_one() {
     let dead_at = load.tracker.now();
     // When the leases expire, acknowledgements stop. A 2 s gap proves that.
     let still = Duration::from_secs(2);
-    runtime.block_on(until(&load, "lease expiry", Duration::from_secs(30), |p| {
+    runtime.block_on(wait_for_load(&load, "lease expiry", |p| {
         let last = p.timeline.last_ack().unwrap_or_default();
         load.tracker.now().saturating_sub(last) > still
     }));
@@ -108,11 +108,11 @@ fn publishing_stops_without_an_observer_majority_and_resumes_with_one() {
     cluster.start_process("observer", 1).unwrap_or_else(|e| panic!("{e}"));
     let back_at = load.tracker.now();
     let before = seen(&load.tracker.stats());
-    runtime.block_on(until(&load, "the same client resuming", Duration::from_secs(30), |p| seen(p) > before));
+    runtime.block_on(wait_for_load(&load, "the same client resuming", |p| seen(p) > before));
     let elapsed = load.tracker.now().saturating_sub(back_at);
     println!("resumed {elapsed:?} after one observer was started");
     assert!(elapsed <= Duration::from_secs(3), "{elapsed:?}");
-    runtime.block_on(until(&load, "a steady load again", Duration::from_secs(30), |p| seen(p) > before + 200));
+    runtime.block_on(wait_for_load(&load, "a steady load again", |p| seen(p) > before + 200));
     let progress = runtime.block_on(load.stop()).unwrap_or_else(|e| panic!("{e}"));
     runtime.block_on(audit(&cluster, "leases", &from, progress));
 }
@@ -125,7 +125,7 @@ fn read_index_leaders_serve_without_observers_but_are_not_replaced() {
     let runtime = runtime();
     let (load, from) = runtime.block_on(start_load(&cluster, "unleased", 1, 200.0));
     let seen = |progress: &LoadStats| progress.ledger.acknowledged();
-    runtime.block_on(until(&load, "a steady load", Duration::from_secs(60), |p| seen(p) > 200));
+    runtime.block_on(wait_for_load(&load, "a steady load", |p| seen(p) > 200));
     let (first, observers) = runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let view = ClusterView::new(&client);
@@ -142,7 +142,7 @@ fn read_index_leaders_serve_without_observers_but_are_not_replaced() {
     let dead_at = load.tracker.now();
     // Well after the last lease (8 s) has expired.
     let beyond = dead_at + Duration::from_secs(12);
-    runtime.block_on(until(&load, "acknowledgements without leases", Duration::from_secs(60), |p| {
+    runtime.block_on(wait_for_load(&load, "acknowledgements without leases", |p| {
         p.timeline.last_ack().is_some_and(|at| at > beyond)
     }));
     assert!(load.tracker.stats().failures.is_empty(), "{:?}", load.tracker.stats().failures);
@@ -152,9 +152,8 @@ fn read_index_leaders_serve_without_observers_but_are_not_replaced() {
     first.1.kill().expect("the leader");
     let killed_at = load.tracker.now();
     let last = load.tracker.stats().timeline.last_ack().unwrap_or_default();
-    runtime.block_on(until(&load, "three seconds", Duration::from_secs(60), |_| {
-        load.tracker.now() > killed_at + Duration::from_secs(3)
-    }));
+    runtime
+        .block_on(wait_for_load(&load, "three seconds", |_| load.tracker.now() > killed_at + Duration::from_secs(3)));
     let after = load.tracker.stats().timeline.last_ack().unwrap_or_default();
     assert!(after < last + Duration::from_secs(1), "acknowledged at {after:?}, but the leader died at {last:?}");
 
@@ -162,7 +161,7 @@ fn read_index_leaders_serve_without_observers_but_are_not_replaced() {
         cluster.start_process("observer", id).unwrap_or_else(|e| panic!("{e}"));
     }
     let before = seen(&load.tracker.stats());
-    runtime.block_on(until(&load, "progress under a new leader", Duration::from_secs(60), |p| seen(p) > before + 200));
+    runtime.block_on(wait_for_load(&load, "progress under a new leader", |p| seen(p) > before + 200));
     let progress = runtime.block_on(load.stop()).unwrap_or_else(|e| panic!("{e}"));
     runtime.block_on(audit(&cluster, "unleased", &from, progress));
 }
@@ -176,7 +175,7 @@ fn ten_full_cluster_kills_lose_nothing_and_restarts_stay_fast() {
     let mut starts = Vec::new();
     for round in 0..10 {
         let (load, from) = runtime.block_on(start_load(&cluster, "kills", round, 500.0));
-        runtime.block_on(until(&load, "a steady load", Duration::from_secs(60), |p| p.ledger.acknowledged() > 300));
+        runtime.block_on(wait_for_load(&load, "a steady load", |p| p.ledger.acknowledged() > 300));
         cluster.kill_all();
         let started = std::time::Instant::now();
         cluster.restart().unwrap_or_else(|e| panic!("round {round}: {e}"));

@@ -8,8 +8,7 @@ use quorate_chaos::group::{self, Behaviour, EventKind, MemberNo};
 use quorate_proto::groups::SESSION_TIMEOUT;
 
 use crate::common::group::{GroupTest, GROUP};
-use crate::common::{binary, cluster, runtime};
-use crate::load::wait_for;
+use crate::common::{binary, cluster, eventually, runtime};
 
 #[test]
 fn a_stopped_member_is_replaced_after_3_s_is_fenced_when_it_wakes_and_rejoins() {
@@ -55,14 +54,14 @@ fn killing_or_pausing_the_observer_leader_changes_no_grant() {
         let before = grants().await;
         for signal in [Signal::KILL, Signal::STOP] {
             let observers = async || test.view.nodes().await.unwrap_or_default();
-            wait_for("all nodes", async || observers().await.iter().filter(|node| node.health == "up").count() == 6)
+            eventually("all nodes", async || observers().await.iter().filter(|node| node.health == "up").count() == 6)
                 .await;
             let leader = observers().await.into_iter().find(|node| node.role == "observer" && node.state == "leader");
             let leader = leader.expect("an observer leader");
             ProcessId(leader.pid).signal(signal).unwrap();
             let replaced =
                 async || observers().await.iter().any(|node| node.state == "leader" && node.pid != leader.pid);
-            wait_for("a new observer leader", replaced).await;
+            eventually("a new observer leader", replaced).await;
             // By then the new leader would have removed a member that had not found it.
             let timed_out = group::now() + SESSION_TIMEOUT + Duration::from_millis(500);
             test.wait_for("a late ack", |event| event.at > timed_out && matches!(event.kind, EventKind::Acked(_)))
@@ -70,7 +69,7 @@ fn killing_or_pausing_the_observer_leader_changes_no_grant() {
             if signal == Signal::STOP {
                 // It wakes up as a leader whose members have all been silent.
                 ProcessId(leader.pid).signal(Signal::CONT).unwrap();
-                wait_for("its return", async || observers().await.iter().all(|node| node.health == "up")).await;
+                eventually("its return", async || observers().await.iter().all(|node| node.health == "up")).await;
             }
             assert_eq!(grants().await, before, "{signal:?}");
         }

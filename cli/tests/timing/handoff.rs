@@ -110,7 +110,7 @@ fn drain_and_sigterm_hand_off_leaders_under_load() {
     assert!(leaders(&cluster, "node-2") > 0);
     let mut unread = runtime.block_on(subscribed(&cluster, &view, 2));
     pid.signal(quorate_chaos::cluster::process::Signal::TERM).expect("the node runs");
-    wait_for_another(&runtime, &view, pid);
+    common::until("the node to come back", || runtime.block_on(view.pid("server", 2)).is_ok_and(|now| now != pid));
     // The node did not wait for the subscriber that reads nothing.
     let last = runtime.block_on(async {
         let mut last = None;
@@ -152,17 +152,6 @@ async fn subscribed(cluster: &Cluster, view: &ClusterView, node: u64) -> tonic::
     let mut client = LogClient::new(channel);
     let answers = client.subscribe(stream::iter(asks).chain(stream::pending())).await;
     answers.unwrap_or_else(|e| panic!("{e}")).into_inner()
-}
-
-fn wait_for_another(runtime: &tokio::runtime::Runtime, view: &ClusterView, old: ProcessId) {
-    let started = std::time::Instant::now();
-    loop {
-        if runtime.block_on(view.pid("server", 2)).is_ok_and(|pid| pid != old) {
-            return;
-        }
-        assert!(started.elapsed() < Duration::from_secs(60), "the node did not come back");
-        std::thread::sleep(Duration::from_millis(100));
-    }
 }
 
 #[test]

@@ -14,8 +14,8 @@ use quorate_proto::v1::log_client::LogClient;
 use quorate_proto::v1::{self, subscribe_request::Kind};
 use tokio::time::sleep;
 
-use crate::common::{cluster, peak_memory_mib, runtime, scrape};
-use crate::load::{audit, client, prepare_topic, processes_of, start_load, wait_for, wait_for_acks};
+use crate::common::{cluster, eventually, peak_memory_mib, runtime, scrape};
+use crate::load::{audit, client, prepare_topic, processes_of, start_load, wait_for_acks};
 
 /// The sum of a metric over the three data nodes; `None` if no node has it.
 fn total(cluster: &Cluster, metric: &str) -> Option<f64> {
@@ -62,7 +62,7 @@ fn producers_back_off_while_there_is_no_majority_and_resume_afterwards() {
         let shape = LoadSpec { producers: PRODUCERS, ..LoadSpec::one_producer("outage", 1, 200) };
         let outage = async {
             let published = async || view.partition("outage", 0).await.is_ok_and(|now| now.high_watermark > 0);
-            wait_for("the first records", published).await;
+            eventually("the first records", published).await;
             pause(&view, (1..=NODES).filter(|id| *id != leader), Duration::from_millis(2_500)).await;
         };
         let (load, ()) = tokio::join!(closed_loop(&clients, shape, 4, Duration::from_secs(6)), outage);
@@ -137,13 +137,14 @@ fn a_stuck_partition_does_not_block_others_on_its_node() {
         for (old, new) in (1..=NODES).filter(|id| *id != leader).zip(ADDED) {
             let (from, to) = (format!("node-{old}"), format!("node-{new}"));
             // The observers refuse until the new node is up and the previous move has finished.
-            wait_for("a move", async || admin.replace_replica("stuck", PartitionNo(0), &from, &to).await.is_ok()).await;
+            eventually("a move", async || admin.replace_replica("stuck", PartitionNo(0), &from, &to).await.is_ok())
+                .await;
             let moved =
                 async || view.partition("stuck", 0).await.is_ok_and(|p| p.replicas.iter().all(|r| r.node != old));
-            wait_for("the end of the move", moved).await;
+            eventually("the end of the move", moved).await;
         }
         for topic in ["quiet", "stuck"] {
-            wait_for("the shared leader", async || {
+            eventually("the shared leader", async || {
                 view.wait_healthy(topic, 0).await.is_ok_and(|partition| partition.leader_node == leader)
                     || admin.handoff(topic, PartitionNo(0), &format!("node-{leader}"), true).await.is_ok()
             })

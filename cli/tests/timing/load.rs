@@ -1,6 +1,6 @@
 //! Helpers for tests that inject a fault under an audited load.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_chaos::audit::{end_offsets, read_back, PartitionOffsets};
 use quorate_chaos::cluster::process::ProcessId;
@@ -8,11 +8,11 @@ use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::workload::{LoadSpec, LoadStats, OpenLoop};
 use quorate_client::{Client, Reason};
 
+use crate::common::eventually;
+
 /// Upper bound of the gap of a single failover. It is far below the next slower mechanism, the replicas' own election
 /// timeout of 12 s, so a longer gap means that failure detection did not work.
 pub const MAX_GAP: Duration = Duration::from_secs(6);
-/// Longest wait for something that the cluster does by itself.
-pub const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub async fn client(cluster: &Cluster) -> Client {
     cluster.client().await.expect("an observer answers")
@@ -46,31 +46,18 @@ pub async fn audit(cluster: &Cluster, topic: &str, from: &PartitionOffsets, stat
 }
 
 /// Waits until `reached` holds for the load.
-pub async fn until(load: &OpenLoop, what: &str, limit: Duration, reached: impl Fn(&LoadStats) -> bool) {
-    let started = Instant::now();
-    while !reached(&load.tracker.stats()) {
-        assert!(
-            started.elapsed() < limit,
-            "{what} was not reached within {limit:?}: {:?}",
-            load.tracker.stats().failures
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+pub async fn wait_for_load(load: &OpenLoop, what: &str, reached: impl Fn(&LoadStats) -> bool) {
+    eventually(what, async || {
+        let stats = load.tracker.stats();
+        reached(&stats).then_some(()).ok_or_else(|| format!("failures: {:?}", stats.failures))
+    })
+    .await;
 }
 
 /// Waits until the load has had 200 more acknowledgements.
 pub async fn wait_for_acks(load: &OpenLoop) {
     let target = load.tracker.stats().ledger.acknowledged() + 200;
-    until(load, "200 more acknowledgements", TIMEOUT, |stats| stats.ledger.acknowledged() >= target).await;
-}
-
-/// Polls an asynchronous condition.
-pub async fn wait_for(what: &str, reached: impl AsyncFn() -> bool) {
-    let started = Instant::now();
-    while !reached().await {
-        assert!(started.elapsed() < TIMEOUT, "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    wait_for_load(load, "200 more acknowledgements", |stats| stats.ledger.acknowledged() >= target).await;
 }
 
 /// The supervisor and then the node process of each of these data nodes.

@@ -4,14 +4,14 @@ use quorate_chaos::cluster::fault::Injection;
 use quorate_chaos::cluster::network::{self, Cut};
 use quorate_chaos::cluster::{Cluster, ClusterView};
 
-use crate::common::{binary, runtime, skipped};
-use crate::load::{audit, client, start_load, wait_for, wait_for_acks, MAX_GAP};
+use crate::common::{binary, eventually, runtime, skip};
+use crate::load::{audit, client, start_load, wait_for_acks, MAX_GAP};
 
 const TOPIC: &str = "cut";
 
 fn another_leader_takes_over_after(cut: Cut) {
     if let Some(reason) = network::unavailable() {
-        return skipped(&reason);
+        return skip(&reason);
     }
     // The namespace belongs to the thread that enters it, and the test harness may reuse its own.
     let test = std::thread::spawn(move || {
@@ -24,7 +24,7 @@ fn another_leader_takes_over_after(cut: Cut) {
             let before = ClusterView::new(&client).wait_healthy(TOPIC, 0).await.expect("a healthy partition");
             let fault = Injection::Cut(before.leader_node, cut);
             fault.inject(Some(&cluster)).expect("the cut");
-            wait_for("the record of a failover", async || {
+            eventually("the record of a failover", async || {
                 let records = client.admin().list_failovers(50).await.map(|list| list.failovers).unwrap_or_default();
                 let ours =
                     records.iter().filter(|record| record.raft_group_id == before.raft_group_id && !record.withdrawn);

@@ -290,11 +290,6 @@ async fn a_stream_ends_with_its_token_and_new_keys_replace_the_old() {
     let stream = server.call("/t/Subscribe", &from, &header).await.unwrap().1;
     std::fs::write(&file, new.jwks()).unwrap();
     assert_eq!(end_of(stream).await, Reason::Unauthenticated, "its key was withdrawn");
-    let replaced = async {
-        while server.caller("/t/WhoAmI", &from, &header).await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), replaced).await.unwrap();
+    quorate_testing::eventually("a refusal", async || server.caller("/t/WhoAmI", &from, &header).await.is_err()).await;
     assert!(server.caller("/t/WhoAmI", &from, &new.bearer(&json!({}))).await.is_ok());
 }

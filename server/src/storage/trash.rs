@@ -113,16 +113,10 @@ fn log_failure(path: &Path, error: &std::io::Error) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, Instant};
-
     use super::*;
 
     fn until_empty(dir: &Path) {
-        let began = Instant::now();
-        while !list(&dir.join(DIR)).unwrap().is_empty() {
-            assert!(began.elapsed() < Duration::from_secs(60), "{:?}", list(&dir.join(DIR)));
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        quorate_testing::until("an empty trash", || list(&dir.join(DIR)).unwrap().is_empty());
     }
 
     #[test]

@@ -4,17 +4,17 @@
 mod clock_jumps;
 mod retention;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_chaos::cluster::process::Signal;
 use quorate_chaos::cluster::Cluster;
 use quorate_chaos::measure::metrics::sample;
 use serde_json::Value;
 
-use crate::common::{cluster, kill_nodes, pipe, quorate, scrape};
+use crate::common::{cluster, describe_partition, kill_nodes, pipe, quorate, scrape, until, wait_for_partition};
 
-const LIMIT: Duration = Duration::from_secs(120);
 const TOPIC: &str = "away";
+const PARTITION: &str = "away/0";
 /// More than a partition's checkpoint bound (8 MiB) and the log kept for followers (4 MiB) together.
 const MISSED: usize = 16_000;
 /// The leader keeps its whole log for a follower until this long after its last message.
@@ -34,20 +34,7 @@ fn publish(cluster: &Cluster, from: usize, to: usize) {
 }
 
 fn describe(cluster: &Cluster) -> Value {
-    let done = quorate(cluster, &["partition", "describe", &format!("{TOPIC}/0"), "--output", "json"]);
-    serde_json::from_str(done.text().lines().last().unwrap_or_default()).unwrap_or(Value::Null)
-}
-
-fn until(cluster: &Cluster, what: &str, reached: impl Fn(&Value) -> bool) -> Value {
-    let started = Instant::now();
-    loop {
-        let now = describe(cluster);
-        if reached(&now) {
-            return now;
-        }
-        assert!(started.elapsed() < LIMIT, "{what}: timed out; last state: {now}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    describe_partition(cluster, PARTITION)
 }
 
 fn replica(partition: &Value, id: u64) -> &Value {
@@ -57,18 +44,11 @@ fn replica(partition: &Value, id: u64) -> &Value {
 
 /// A target is refused for 30 s after its last fault (protocol H1), so this retries.
 fn hand_off(cluster: &Cluster, to: &str) {
-    let started = Instant::now();
-    loop {
-        let args = ["leader", "handoff", &format!("{TOPIC}/0"), "--to", to, "--no-pin", "--output", "json"];
-        let done = quorate(cluster, &args);
-        if done.code() == 0 {
-            return;
-        }
-        let refused = done.json();
-        assert!(refused["error"]["message"].as_str().unwrap_or_default().contains("fault"), "{refused}");
-        assert!(started.elapsed() < LIMIT, "{refused}");
-        std::thread::sleep(Duration::from_millis(500));
-    }
+    until("the handoff", || {
+        let done = quorate(cluster, &["leader", "handoff", PARTITION, "--to", to, "--no-pin"]);
+        assert!(done.code() == 0 || done.stderr.contains("fault"), "{}", done.stderr);
+        done.status.success().then_some(()).ok_or(done.stderr)
+    });
 }
 
 #[test]
@@ -76,17 +56,19 @@ fn a_node_far_behind_catches_up_by_snapshot_and_can_lead() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", TOPIC, "--partitions", "1"]).ok();
     publish(&cluster, 0, BEFORE);
-    let led = until(&cluster, "a leader", |p| !p["leader"].is_null() && p["authoritative"] == true);
+    let led =
+        wait_for_partition(&cluster, PARTITION, "a leader", |p| !p["leader"].is_null() && p["authoritative"] == true);
     let victim = (1..=3).find(|id| replica(&led, *id)["state"] == "follower").expect("a follower");
     let name = format!("node-{victim}");
     kill_nodes(&cluster, &[victim]);
     std::thread::sleep(LOG_RETAINED_FOR);
     publish(&cluster, BEFORE, BEFORE + MISSED);
-    let behind = until(&cluster, "the node is reported down", |p| replica(p, victim)["state"] == "down");
+    let behind =
+        wait_for_partition(&cluster, PARTITION, "the node is reported down", |p| replica(p, victim)["state"] == "down");
     assert!(!behind["leader"].is_null(), "two replicas keep a leader: {behind}");
 
     cluster.dev_pid().expect("runs").signal(Signal::CONT).expect("our child");
-    until(&cluster, "a caught-up follower", |p| {
+    wait_for_partition(&cluster, PARTITION, "a caught-up follower", |p| {
         let last = p["replicas"].as_array().into_iter().flatten().filter_map(|r| r["last_index"].as_u64()).max();
         let back = replica(p, victim);
         back["state"] == "follower"
@@ -100,7 +82,7 @@ fn a_node_far_behind_catches_up_by_snapshot_and_can_lead() {
     assert!(output.contains("snapshot installed"), "the event is logged: {output}");
 
     hand_off(&cluster, &name);
-    let now = until(&cluster, "the node becomes the leader", |p| p["leader"] == name.as_str());
+    let now = wait_for_partition(&cluster, PARTITION, "the node becomes the leader", |p| p["leader"] == name.as_str());
     assert_eq!(replica(&now, victim)["state"], "leader", "{now}");
     let count = (BEFORE + MISSED).to_string();
     let read = quorate(&cluster, &["consume", TOPIC, "--from", "earliest", "--count", &count, "--timeout", "60s"]).ok();

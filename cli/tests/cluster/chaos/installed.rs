@@ -135,7 +135,7 @@ fn the_weekly_job_kills_over_ssh_and_checks_the_real_topics() {
     let mut site = Site::new();
     let ssh = site.start_sshd();
     if ssh.is_none() {
-        common::skipped("only the ssh hop, because sshd cannot run here; the commands run under `sh -c`");
+        common::skip("only the ssh hop, because sshd cannot run here; the commands run under `sh -c`");
     }
     site.configure(&ssh.unwrap_or_default(), None);
     let orders = order_file(&site.cluster).display().to_string();

@@ -108,8 +108,8 @@ fn a_blackout_or_a_missing_tool_skips_the_drill() {
 #[test]
 fn an_unhealthy_cluster_skips_the_drill_and_calls_the_webhook() {
     use std::io::{BufRead, BufReader, Read, Write};
-    if Command::new("curl").arg("--version").output().is_err() {
-        return common::skipped("the tool curl is missing");
+    if !common::has_programs(&["curl"]) {
+        return;
     }
     let (cluster, dir) = (cluster(), tempfile::tempdir().unwrap());
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -141,6 +141,9 @@ fn an_unhealthy_cluster_skips_the_drill_and_calls_the_webhook() {
 
 #[test]
 fn systemd_accepts_the_service_and_the_timer() {
+    if !common::has_programs(&["systemd-analyze"]) {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd");
     let units = ["quorate-chaos.service", "quorate-chaos.timer"];
@@ -150,8 +153,6 @@ fn systemd_accepts_the_service_and_the_timer() {
         write(dir.path(), unit, &text);
     }
     let mut verify = Command::new("systemd-analyze");
-    match verify.args(["verify", "--man=no"]).args(units.map(|unit| dir.path().join(unit))).output() {
-        Ok(output) => assert!(!CommandOutput::from(output).ok().stderr.contains("quorate-chaos")),
-        Err(_) => common::skipped("the tool systemd-analyze is missing"),
-    }
+    verify.args(["verify", "--man=no"]).args(units.map(|unit| dir.path().join(unit)));
+    assert!(!run(verify).ok().stderr.contains("quorate-chaos"));
 }

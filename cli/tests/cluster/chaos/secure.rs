@@ -89,7 +89,7 @@ fn private_drills_and_benchmarks_can_be_secure() {
 #[ignore = "long: needs kcat, and runs two drills"]
 fn the_kafka_drill_accounts_for_every_record_with_a_certificate_or_a_password() {
     if let Some(reason) = quorate_chaos::kafka::unavailable() {
-        return common::skipped(&reason);
+        return common::skip(&reason);
     }
     let dir = tempfile::tempdir().unwrap();
     let cluster = healthy_cluster(dir.path());

@@ -8,7 +8,7 @@ use quorate_chaos::cluster::process::Signal;
 use quorate_chaos::cluster::Cluster;
 
 use super::{assert_fails, command_on, Running};
-use crate::common::{binary, cluster, kill_nodes, quorate, skipped, until, CommandOutput};
+use crate::common::{binary, cluster, kill_nodes, quorate, skip, until, CommandOutput};
 
 #[test]
 fn an_outage_is_reported_and_fails_the_command() {
@@ -36,10 +36,10 @@ fn an_outage_is_reported_and_fails_the_command() {
 /// The first address of the name accepts connections and never answers, as a frozen observer does.
 fn every_address_of_a_name_is_tried(cluster: &Cluster) {
     if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success()) {
-        return skipped("no mount namespace for a private /etc/hosts");
+        return skip("no mount namespace for a private /etc/hosts");
     }
     let port = cluster.ports().observer(1).port();
-    let Ok(_frozen) = TcpListener::bind(("::1", port)) else { return skipped("no IPv6 loopback address") };
+    let Ok(_frozen) = TcpListener::bind(("::1", port)) else { return skip("no IPv6 loopback address") };
     let hosts = cluster.files().root.join("hosts");
     std::fs::write(&hosts, "::1 observers.test\n127.0.0.1 observers.test\n").expect("writable");
     let script = format!(r#"mount --bind "$0" /etc/hosts && exec "$1" topic list --observers observers.test:{port}"#);

@@ -6,16 +6,8 @@ use std::process::Command;
 use quorate_chaos::cluster::Cluster;
 use quorate_client::{GroupConsumer, Record, StartAt};
 
-use crate::common::{binary, cluster, quorate, runtime, skipped, until, CommandOutput};
+use crate::common::{binary, cluster, has_programs, pytest, quorate, runtime, until};
 use crate::security::fixture::separate;
-
-fn has_chromium() -> bool {
-    let found = Command::new("chromium").arg("--version").output().is_ok_and(|output| output.status.success());
-    if !found {
-        skipped("`chromium` is not installed");
-    }
-    found
-}
 
 fn run_browser(cluster: &Cluster, file: &str) {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
@@ -29,7 +21,7 @@ fn run_browser(cluster: &Cluster, file: &str) {
         command.env("QUORATE_PROFILE", cluster.files().admin_profile());
     }
     command.env("CONSOLE", format!("{scheme}://{}", cluster.ports().observer_console(1)));
-    let done = CommandOutput::from(command.output().expect("python3 is installed"));
+    let done = pytest(&mut command);
     assert!(done.status.success(), "{}\n{}", done.text(), done.stderr);
 }
 
@@ -49,7 +41,7 @@ async fn add_dead_letter(cluster: &Cluster) -> GroupConsumer {
 #[test]
 #[ignore = "long: drives Chromium"]
 fn an_operator_uses_the_console_in_chromium() {
-    if has_chromium() {
+    if has_programs(&["chromium"]) {
         let cluster = cluster();
         let runtime = runtime();
         let member = runtime.block_on(add_dead_letter(&cluster));
@@ -63,7 +55,7 @@ fn an_operator_uses_the_console_in_chromium() {
 #[test]
 #[ignore = "long: drives Chromium"]
 fn a_user_logs_in_to_the_console_in_chromium() {
-    if has_chromium() {
+    if has_programs(&["chromium"]) {
         run_browser(&separate(), "test_login.py");
     }
 }

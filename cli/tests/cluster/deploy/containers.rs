@@ -49,7 +49,7 @@ fn config_files(manifests: &str) -> BTreeMap<&str, String> {
 #[test]
 #[ignore = "long: needs helm"]
 fn the_helm_chart_renders_valid_configurations() {
-    if !has_programs(&["helm"], "install Helm, such as kubernetes-helm from conda-forge") {
+    if !has_programs(&["helm"]) {
         return;
     }
     let helm = |args: &[&str], values: &str| {
@@ -92,7 +92,7 @@ fn the_helm_chart_renders_valid_configurations() {
 #[test]
 #[ignore = "long: needs docker-compose"]
 fn the_compose_file_writes_valid_configurations() {
-    if !has_programs(&["docker-compose"], "install it, such as from conda-forge") {
+    if !has_programs(&["docker-compose"]) {
         return;
     }
     let mut compose = Command::new("docker-compose");

@@ -9,7 +9,7 @@ mod package;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::common::{skipped, CommandOutput};
+use crate::common::{has_programs, CommandOutput};
 
 fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace")
@@ -29,14 +29,4 @@ fn text(path: &Path) -> &str {
 
 fn output(command: &mut Command) -> CommandOutput {
     command.stdin(Stdio::null()).output().unwrap_or_else(|e| panic!("{command:?}: {e}")).into()
-}
-
-/// Whether all these programs are on the `PATH`. Reports the test as skipped otherwise.
-fn has_programs(programs: &[&str], advice: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let missing = programs.iter().find(|name| !std::env::split_paths(&path).any(|folder| folder.join(name).exists()));
-    if let Some(name) = missing {
-        skipped(&format!("no {name} on the PATH; {advice}"));
-    }
-    missing.is_none()
 }

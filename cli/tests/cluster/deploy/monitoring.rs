@@ -58,7 +58,7 @@ fn every_alert_links_to_a_runbook_and_is_in_the_book() {
 #[test]
 #[ignore = "long: needs promtool"]
 fn promtool_accepts_the_alerts_and_passes_their_tests() {
-    if has_programs(&["promtool"], "install the package prometheus") {
+    if has_programs(&["promtool"]) {
         output(Command::new("promtool").args(["check", "rules", "--lint-fatal"]).arg(deploy(ALERTS))).ok();
         output(Command::new("promtool").args(["test", "rules"]).arg(deploy("prometheus/alerts.test.yaml"))).ok();
     }
@@ -159,7 +159,7 @@ fn cause_traffic_and_errors(cluster: &Cluster) {
 #[test]
 #[ignore = "long: needs Prometheus, and an alert waits for 60 s"]
 fn prometheus_answers_every_dashboard_query_and_alerts_on_a_killed_node() {
-    if !has_programs(&["prometheus", "promtool", "kcat", "curl"], "install the packages prometheus, kcat and curl") {
+    if !has_programs(&["prometheus", "promtool", "kcat", "curl"]) {
         return;
     }
     let store = tempfile::tempdir().expect("a folder");

@@ -3,13 +3,13 @@
 use std::process::Command;
 
 use super::{deploy, has_programs, output, workspace};
-use crate::common::{binary, skipped};
+use crate::common::{binary, skip};
 
 #[test]
 #[ignore = "long: builds and installs the packages, as root"]
 fn the_installed_package_runs_a_secure_cluster() {
     let programs = ["dpkg-deb", "strip", "objdump", "systemd-analyze", "unshare", "setpriv", "ip", "curl"];
-    if !has_programs(&programs, "this needs Debian with binutils, systemd, iproute2 and curl") {
+    if !has_programs(&programs) {
         return;
     }
     // The namespaces keep the files, the user and the processes away from this machine.
@@ -19,7 +19,7 @@ fn the_installed_package_runs_a_secure_cluster() {
         command
     };
     if output(isolated().arg("true")).code() != 0 {
-        return skipped("cannot create namespaces; this needs root");
+        return skip("cannot create namespaces; this needs root");
     }
     let out = tempfile::tempdir().expect("a folder");
     let mut build = Command::new(deploy("package/build"));

@@ -17,6 +17,8 @@ fn build_examples() {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(["build", "--quiet", "--workspace", "--examples", "--features", "quorate-client/inbox-example"]);
     cargo.args((!cfg!(debug_assertions)).then_some("--release"));
+    // `.ci/time-tests` sets it, and it would make cargo rebuild dependencies.
+    cargo.env_remove("RUSTC_BOOTSTRAP");
     CommandOutput::from(cargo.output().expect("cargo runs")).ok();
 }
 

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use quorate_chaos::cluster::process::{ProcessId, Signal};
 
-use crate::common::{skipped, until, CommandOutput};
+use crate::common::{skip, until, CommandOutput};
 
 /// The user and group `nobody`. PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65_534;
@@ -18,12 +18,12 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Reports the test as skipped if PostgreSQL is not installed.
+    /// Skips the test if PostgreSQL is not installed.
     pub fn start() -> Option<Self> {
         let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
         let Some(programs) = versions.map(|v| v.path().join("bin")).filter(|bin| bin.join("initdb").exists()).max()
         else {
-            skipped("no PostgreSQL server in /usr/lib/postgresql; install the package postgresql");
+            skip("no PostgreSQL server in /usr/lib/postgresql; install the package postgresql");
             return None;
         };
         let folder = tempfile::tempdir().expect("a folder");

@@ -1,6 +1,6 @@
 //! Members that are real processes join, leave and crash. Faults with time limits are in `timing`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_chaos::cluster::ClusterView;
 use quorate_chaos::group::{Behaviour, EventKind};
@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use crate::common::group::{GroupTest, GROUP, TOPIC};
-use crate::common::{cluster, runtime};
+use crate::common::{cluster, eventually, runtime};
 
 /// Runs 20 members. In each round some are killed, leave or join, and then a partition leader is killed.
 ///
@@ -84,15 +84,16 @@ fn a_record_that_crashes_every_consumer_is_dead_lettered_exactly_once() {
     runtime().block_on(async {
         let mut test = GroupTest::start(&cluster, 1, &[behaviour; 2]).await;
         test.wait_for("the first crash", |event| event.delivery().is_some_and(|record| record.index == POISON)).await;
-        let (ledger, admin, started) = (test.stop_load().await, test.client.admin(), Instant::now());
-        // Like a supervisor, replace each member that dies.
-        while admin.group_lag(GROUP).await.ok() != Some(0) {
-            assert!(started.elapsed() < Duration::from_secs(120), "{:?}", admin.describe_group(GROUP).await);
+        let ledger = test.stop_load().await;
+        let admin = test.client.admin();
+        eventually("the group to catch up", async || {
+            // Like a supervisor, replace each member that dies.
             if test.group.members().len() < 2 {
                 test.group.join(behaviour).expect("the binary runs");
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            admin.group_lag(GROUP).await.ok() == Some(0)
+        })
+        .await;
         let (audit, findings) = test.group.finish(&ledger, Some(0)).await;
         assert!(audit.violations(false).is_empty() && audit.unprocessed == 1, "{audit:?}\n{findings:#?}");
         let is_crash = |kind: &EventKind| matches!(kind, EventKind::Delivered(record) if record.index == POISON);

@@ -7,7 +7,7 @@ use quorate_client::{Client, Offset, PartitionNo, Reason, Record, StartAt};
 
 use super::fixture::{next, next_error, within};
 use super::trace::{acknowledge, json, reset};
-use crate::common::until;
+use crate::common::{eventually, until};
 
 /// Counts the index files below `path`. Each closed segment has one.
 fn closed_segments(path: &Path) -> usize {
@@ -57,17 +57,12 @@ impl<'a> SmallTopic<'a> {
 
     /// Waits until the low watermark is above `low`, and returns it.
     async fn trimmed_beyond(&mut self, low: u64) -> u64 {
-        let trimmed = async {
-            loop {
-                self.check_retention();
-                let earliest = self.client.list_offset(self.name, PartitionNo(0), StartAt::Earliest).await;
-                match earliest.expect("an offset").get() {
-                    earliest if earliest > low => return earliest,
-                    _ => tokio::time::sleep(std::time::Duration::from_millis(50)).await,
-                }
-            }
-        };
-        within("a trim", trimmed).await
+        eventually("a trim", async || {
+            self.check_retention();
+            let earliest = self.client.list_offset(self.name, PartitionNo(0), StartAt::Earliest).await;
+            Some(earliest.expect("an offset").get()).filter(|earliest| *earliest > low)
+        })
+        .await
     }
 }
 

@@ -13,7 +13,7 @@ use quorate_client::core::group::dead_letter::DeadLetter;
 use quorate_client::{Client, GroupEvent, Offset, PartitionNo, Reason, StartAt};
 
 use super::fixture::{events_until, next, next_error, within, Topic};
-use crate::common::{cluster, runtime};
+use crate::common::{cluster, eventually, runtime};
 
 const FIRST: PartitionNo = PartitionNo(0);
 
@@ -203,9 +203,7 @@ async fn a_deleted_topic_ends_the_stream(client: &Client) {
     assert!(within("the end", consumer.next()).await.is_none());
 
     // The old topic's offset does not apply to the new one.
-    while client.routes().topics.contains_key(&consumer.topic_id()) {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    eventually("new routes", async || !client.routes().topics.contains_key(&consumer.topic_id())).await;
     assert_eq!(next_error(&mut topic.member().build().await.unwrap()).await.reason, Reason::NoOffset);
 }
 

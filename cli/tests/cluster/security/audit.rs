@@ -11,8 +11,7 @@ use quorate_proto::v1::security_client::SecurityClient;
 use quorate_proto::v1::{self, AuditChain};
 
 use super::fixture::{separate, User};
-use super::rpcs::eventually;
-use crate::common::{quorate, runtime};
+use crate::common::{eventually, quorate, runtime};
 
 const PASSWORDS: [&str; 3] = ["the first secret", "the second secret", "a wrong secret"];
 

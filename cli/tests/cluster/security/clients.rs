@@ -22,7 +22,7 @@ use quorate_proto::ids::ClusterId;
 use serde_json::json;
 
 use super::fixture::{separate, shared, User};
-use crate::common::{binary, pipe, quorate, runtime, until, CommandOutput};
+use crate::common::{binary, eventually, pipe, quorate, runtime, until, CommandOutput};
 
 /// Longest wait for one step, on a loaded machine.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -120,10 +120,8 @@ fn minimal_rights_suffice_and_a_refusal_names_the_missing_one() {
 
         let mut member = join(&reader, name).await.unwrap();
         within(within(member.next()).await.unwrap().unwrap().dead_letter("unknown account")).await.unwrap();
-        within(async {
-            while !admin.dead_letters(name).await.is_ok_and(|queue| queue.ids().end.get() == 1) {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
+        eventually("the dead letter", async || {
+            admin.dead_letters(name).await.is_ok_and(|queue| queue.ids().end.get() == 1)
         })
         .await;
         member.close().await.unwrap();
@@ -436,12 +434,7 @@ async fn streams_outlive_their_token(cluster: &Cluster, issuer: &Issuer, file: &
             break;
         }
     }
-    within(async {
-        while member.handle().session_error().is_some() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    eventually("a new session", async || member.handle().session_error().is_none()).await;
     while let Some(Some(event)) = events.next().now_or_never() {
         assert!(!matches!(event, GroupEvent::Lost { .. } | GroupEvent::Revoking { .. }), "{event:?}");
     }

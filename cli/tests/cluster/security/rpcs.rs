@@ -17,7 +17,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Code, Request, Status};
 
 use super::fixture::{separate, shared, User};
-use crate::common::{quorate, runtime};
+use crate::common::{eventually, quorate, runtime};
 
 /// The name of the topic, the group, the user and the role that the callers must not see.
 const HIDDEN: &str = "hidden";
@@ -355,18 +355,6 @@ async fn populate(cluster: &Cluster) -> (v1::TopicDescription, u64) {
     let task =
         eventually("a task", async || admin.replace_replica(HIDDEN, PartitionNo(0), &other, &other).await.ok()).await;
     (topic, task.id)
-}
-
-pub(super) async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
-    let polling = async {
-        loop {
-            match poll().await {
-                Some(value) => return value,
-                None => tokio::time::sleep(Duration::from_millis(50)).await,
-            }
-        }
-    };
-    tokio::time::timeout(3 * TIMEOUT, polling).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use quorate_chaos::cluster::{Cluster, ClusterView};
@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 use tonic::{Code, Status};
 
-use crate::common::{cluster, quorate_offline, runtime};
+use crate::common::{cluster, eventually, quorate_offline, runtime};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const WAIT: Duration = Duration::from_secs(120);
@@ -115,23 +115,19 @@ impl Secured {
         }
     }
 
-    async fn until(&self, what: &str, mut condition: impl AsyncFnMut() -> bool) {
-        let started = Instant::now();
-        while !condition().await {
-            assert!(started.elapsed() < WAIT, "{what}: timed out\n{}", self.cluster.logs());
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    }
-
     async fn wait_for_log(&self, process: &str, part: &str) {
         let path = self.cluster.files().log(process);
-        self.until(part, async || std::fs::read_to_string(&path).is_ok_and(|log| log.contains(part))).await;
+        eventually(part, async || {
+            let log = std::fs::read_to_string(&path).unwrap_or_default();
+            log.contains(part).then_some(()).ok_or(log)
+        })
+        .await;
     }
 
     /// Waits until a handshake with each process succeeds, or until each one fails.
     async fn wait_for_handshakes(&self, connector: &Connector, succeed: bool) {
         for address in self.client_listeners() {
-            self.until("a reload", async || handshake(connector, address).await.is_ok() == succeed).await;
+            eventually("a reload", async || handshake(connector, address).await.is_ok() == succeed).await;
         }
     }
 
@@ -329,11 +325,11 @@ async fn rotate(secured: &Secured, admin: &Connector, [old, new]: [&Authority; 2
     let probe = Probe::new(secured, [old, new]);
     secured.trust(&[old, new]);
     secured.wait_for_handshakes(&connector(old, new, &secured.admin()), true).await;
-    secured.until("the client trusts the new CA", async || probe.accepts(admin, true).await).await;
+    eventually("the client trusts the new CA", async || probe.accepts(admin, true).await).await;
 
     secured.issue_all(new);
     secured.wait_for_handshakes(&connector(new, new, &secured.admin()), true).await;
-    secured.until("the client has its new certificate", async || probe.accepts(admin, false).await).await;
+    eventually("the client has its new certificate", async || probe.accepts(admin, false).await).await;
 
     secured.trust(&[new]);
     secured.wait_for_handshakes(&connector(new, old, &secured.admin()), false).await;
@@ -371,7 +367,7 @@ impl Probe {
 
 async fn a_broken_file_keeps_the_last_certificate(secured: &Secured, admin: &Connector, client: &Client) {
     let has = async |name: &str, expected: f64| {
-        secured.until(name, async || secured.metric(admin, name).await.map(f64::ceil) == Some(expected)).await;
+        eventually(name, async || secured.metric(admin, name).await.map(f64::ceil) == Some(expected)).await;
     };
     let (path, good) = (secured.file("node-1.pem"), std::fs::read(secured.file("node-1.pem")).expect("readable"));
     std::fs::write(&path, &good[..good.len() / 2]).expect("writable");
@@ -389,7 +385,7 @@ async fn a_restarted_node_uses_the_new_ca(secured: &Secured, client: &Client, [o
     let view = ClusterView::new(client);
     let killed = view.pid("server", 3).await.expect("running");
     killed.kill().expect("killed");
-    secured.until("a restart", async || view.pid("server", 3).await.is_ok_and(|pid| pid != killed)).await;
+    eventually("a restart", async || view.pid("server", 3).await.is_ok_and(|pid| pid != killed)).await;
     secured.wait_healthy(client).await;
     publish(client).await;
 

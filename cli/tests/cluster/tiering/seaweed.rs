@@ -1,14 +1,12 @@
-//! A real S3 server: SeaweedFS, from the PATH or from conda-forge.
+//! A real S3 server: SeaweedFS.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::OnceLock;
 
 use quorate_chaos::cluster::layout::ReservedPorts;
 use serde_json::json;
 
-use crate::common::{skipped, until, CommandOutput};
+use crate::common::{has_programs, until, CommandOutput};
 
 /// A user who may use the bucket `history`. An admin would create any missing bucket by writing to it.
 pub const KEY: &str = "quorate";
@@ -21,10 +19,9 @@ pub struct Seaweed {
 }
 
 impl Seaweed {
-    /// Starts a server with the bucket `history`. Reports the test as skipped if it cannot be installed.
+    /// Starts a server with the bucket `history`. Skips the test if SeaweedFS is not installed.
     pub fn start() -> Option<Self> {
-        static PROGRAM: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-        let program = PROGRAM.get_or_init(install).as_ref().inspect_err(|reason| skipped(reason)).ok()?;
+        has_programs(&["weed", "curl"]).then_some(())?;
         let (folder, ports) = (tempfile::tempdir().expect("a folder"), ReservedPorts::find().expect("ports"));
         let users = json!({ "identities": [{
             "name": KEY,
@@ -32,14 +29,9 @@ impl Seaweed {
             "actions": ["Read", "Write", "List"],
         }] });
         std::fs::write(folder.path().join("users.json"), users.to_string()).expect("writable");
-        let mut command = Command::new(program);
-        command.env_clear().current_dir(&folder).args([
-            "-logdir=.",
-            "server",
-            "-dir=.",
-            "-ip=127.0.0.1",
-            "-ip.bind=127.0.0.1",
-        ]);
+        let mut command = Command::new("weed");
+        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+        command.current_dir(&folder).args(["-logdir=.", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]);
         command.args(["-s3", "-s3.config=users.json", "-s3.port.iceberg=0", "-volume.max=100"]);
         command.args(["-master.peers=none", "-master.telemetry=false", "-master.volumeSizeLimitMB=64"]);
         for (port, service) in (ports.ports.base..).zip(["s3", "filer", "master", "volume"]) {
@@ -89,20 +81,4 @@ impl Drop for Seaweed {
         let _ = self.server.kill();
         let _ = self.server.wait();
     }
-}
-
-fn install() -> Result<PathBuf, String> {
-    Command::new("curl").arg("--version").output().map_err(|_| "the tool curl is missing")?;
-    let prefix = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("tools").join("seaweedfs");
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let find = || {
-        std::env::split_paths(&path).chain([prefix.join("bin")]).map(|bin| bin.join("weed")).find(|weed| weed.is_file())
-    };
-    if let Some(program) = find() {
-        return Ok(program);
-    }
-    let mut micromamba = Command::new("micromamba");
-    micromamba.args(["create", "--quiet", "--yes", "--channel", "conda-forge", "--prefix"]).arg(&prefix);
-    let done = micromamba.arg("seaweedfs>=4.18").output().map_err(|_| "neither weed nor micromamba is installed")?;
-    find().ok_or_else(|| format!("micromamba could not install seaweedfs: {}", CommandOutput::from(done).stderr))
 }

@@ -427,10 +427,8 @@ fn last_index(group: &RecoveredGroup) -> u64 {
 const CHILD_DIR: &str = "WAL_TEST_CHILD_DIR";
 
 /// The child process that the next test kills. It prints each index once it is acknowledged.
-#[test]
-fn child_that_is_killed_while_writing() {
-    let Some(dir) = std::env::var_os(CHILD_DIR) else { return };
-    let mut log = Log::open(Path::new(&dir));
+fn write_until_killed(dir: &Path) {
+    let mut log = Log::open(dir);
     let next = log.recovered.groups.get(&RaftGroupId(2)).map_or(6, |group| last_index(group) + 1);
     if next == 6 {
         log.persist(first(2));
@@ -444,11 +442,14 @@ fn child_that_is_killed_while_writing() {
 
 #[test]
 fn acknowledged_writes_survive_sigkill() {
+    if let Some(dir) = std::env::var_os(CHILD_DIR) {
+        return write_until_killed(Path::new(&dir));
+    }
     let dir = dir();
     let mut acknowledged = 5;
     for round in 1..=3 {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["wal::tests::child_that_is_killed_while_writing", "--exact", "--nocapture"])
+            .args(["wal::tests::acknowledged_writes_survive_sigkill", "--exact", "--nocapture"])
             .env(CHILD_DIR, log_path(&dir))
             .stdout(Stdio::piped())
             .stderr(Stdio::null())

@@ -122,11 +122,7 @@ fn an_incremental_snapshot_transfers_only_the_missing_segments() {
     let staged = commit(to.path(), GROUP, staged).unwrap();
     let (mut installed, _) = PartitionFiles::open(to.path(), GROUP, staged, 600).unwrap();
     installed.remove_older_generations(&mut Trash::open(to.path(), Arc::default()).unwrap()).unwrap();
-    let began = std::time::Instant::now();
-    while std::fs::read_dir(to.path().join("removed")).unwrap().count() > 0 {
-        assert!(began.elapsed() < Duration::from_secs(60));
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    quorate_testing::until("an empty trash", || std::fs::read_dir(to.path().join("removed")).unwrap().count() == 0);
     assert_eq!(read_all(&mut installed, 0), read_all(&mut source, 0), "also once the old files are gone");
 }
 
