@@ -212,8 +212,11 @@ impl Report {
     pub(super) fn outcome(&self) -> String {
         let LatencyMs { p50, p99, p999, .. } = self.latency_ms;
         let figures = match (&self.failover, &self.catch_up, &self.consume) {
-            (Some(FailoverFigures { repeats, gap_ms, .. }), ..) => {
-                format!("{repeats} faults, gap p50 {} ms, max {} ms", gap_ms.p50, gap_ms.max)
+            (Some(FailoverFigures { repeats, discarded, gap_ms, .. }), ..) => {
+                format!(
+                    "{repeats} faults ({discarded} more discarded), gap p50 {} ms, max {} ms",
+                    gap_ms.p50, gap_ms.max
+                )
             }
             (_, Some(CatchUpFigures { catch_up_mb_s, baseline_latency_ms: baseline }), _) => {
                 format!("{catch_up_mb_s} MB/s read, publish p99 {p99} ms ({} ms without readers)", baseline.p99)

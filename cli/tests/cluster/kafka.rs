@@ -38,6 +38,7 @@ fn confluent_kafka_loses_and_repeats_nothing_when_nodes_are_killed() {
 }
 
 #[test]
+#[ignore = "long: restarts nodes"]
 fn confluent_kafka_commits_without_an_error_when_its_coordinator_is_stopped() {
     run_clients(&cluster(), &["test_restart.py::test_no_commit_fails_when_the_coordinator_is_stopped"]);
 }

@@ -102,6 +102,7 @@ fn three_nodes_become_six_and_three_again_without_a_failed_request() {
 }
 
 #[test]
+#[ignore = "long: moves replicas"]
 fn a_removal_honours_pins_can_be_cancelled_and_works_for_a_dead_node() {
     let mut cluster = Cluster::start_with_nodes(binary(), 4).unwrap_or_else(|e| panic!("{e}"));
     json(&cluster, "topic create safe --partitions 5");
@@ -141,6 +142,7 @@ fn a_removal_honours_pins_can_be_cancelled_and_works_for_a_dead_node() {
 }
 
 #[test]
+#[ignore = "long: waits 30 s for a handoff target"]
 fn leaders_even_out_after_a_restart_unless_they_are_pinned() {
     let mut cluster = cluster();
     json(&cluster, "topic create safe --partitions 6");
@@ -191,6 +193,7 @@ fn move_observer(keep_data: bool) {
 }
 
 #[test]
+#[ignore = "long: restarts processes"]
 fn an_observer_moves_to_a_new_host() {
     move_observer(true);
 }

@@ -1,7 +1,7 @@
 //! Runs the commands of the README and the quick start, and compares their output with what the pages show.
 //!
-//! Every `console` block is run, in order, against one fresh cluster per page. Digits and spacing are not compared, and
-//! `…` stands for any text.
+//! Every `console` block is run, in order, against one fresh cluster per page. The whole output is compared, apart from
+//! spacing. Within a line, `…` stands for any text. A line of only `…` stands for any number of lines.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,7 @@ use crate::common::{binary, cluster, CommandOutput};
 /// A `$` line of a `console` block, with the output lines below it.
 struct Step {
     command: String,
-    output: Vec<String>,
+    output: String,
 }
 
 fn steps(page: &str) -> Vec<Step> {
@@ -19,17 +19,36 @@ fn steps(page: &str) -> Vec<Step> {
     let blocks = page.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next());
     for line in blocks.flat_map(str::lines) {
         match (line.strip_prefix("$ "), steps.last_mut()) {
-            (Some(command), _) => steps.push(Step { command: command.to_owned(), output: Vec::new() }),
+            (Some(command), _) => steps.push(Step { command: command.to_owned(), output: String::new() }),
             (None, Some(step)) if step.command.ends_with('\\') => step.command += &format!("\n{line}"),
-            (None, Some(step)) => step.output.push(line.to_owned()),
+            (None, Some(step)) => step.output += &format!("{line}\n"),
             (None, None) => panic!("output without a command: {line}"),
         }
     }
     steps
 }
 
-fn letters(text: &str) -> String {
-    text.chars().filter(|c| c.is_alphabetic()).collect()
+/// Whether `items` match `pattern`, in which `None` stands for any number of items.
+fn matches<P, T>(pattern: &[Option<P>], items: &[T], is_same: &impl Fn(&P, &T) -> bool) -> bool {
+    match pattern {
+        [] => items.is_empty(),
+        [None, rest @ ..] => (0..=items.len()).any(|skipped| matches(rest, &items[skipped..], is_same)),
+        [Some(first), rest @ ..] => {
+            items.first().is_some_and(|item| is_same(first, item)) && matches(rest, &items[1..], is_same)
+        }
+    }
+}
+
+/// The lines that are not empty, with single spaces between their words.
+fn lines(text: &str) -> Vec<Vec<char>> {
+    let words = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    words.filter(|words| !words.is_empty()).map(|words| words.join(" ").chars().collect()).collect()
+}
+
+fn shows(shown: &str, actual: &str) -> bool {
+    let line_pattern = |line: Vec<char>| line.into_iter().map(|c| (c != '…').then_some(c)).collect::<Vec<_>>();
+    let pattern: Vec<_> = lines(shown).into_iter().map(|line| (line != ['…']).then(|| line_pattern(line))).collect();
+    matches(&pattern, &lines(actual), &|shown, actual| matches(shown, actual, &char::eq))
 }
 
 fn follow(page: &str) {
@@ -40,16 +59,32 @@ fn follow(page: &str) {
     std::os::unix::fs::symlink(&cluster.files().root, folder.path().join("quorate-data")).expect("a link");
     let binaries = binary().parent().map(Path::display).expect("a folder");
     let path = format!("{binaries}:{}", std::env::var("PATH").unwrap_or_default());
+    let mut differences = String::new();
     for Step { command, output } in steps {
         let mut shell = Command::new("bash");
-        shell.args(["-c", &command]).current_dir(folder.path());
+        shell.args(["-c", &format!("exec 2>&1; set -o pipefail; {command}")]).current_dir(folder.path());
         shell.env("PATH", &path).env("QUORATE_OBSERVERS", cluster.observers().join(","));
         let done = CommandOutput::from(shell.output().expect("bash runs"));
-        let actual = done.text() + &done.stderr;
+        let actual = done.text();
         assert!(done.status.success(), "$ {command}\n{actual}");
-        for part in output.iter().flat_map(|line| line.split('…')) {
-            assert!(letters(&actual).contains(&letters(part)), "$ {command}\nshould print `{part}`:\n{actual}");
+        if !shows(&output, &actual) {
+            differences += &format!("$ {command}\nshould print:\n{output}but printed:\n{actual}\n");
         }
+    }
+    assert!(differences.is_empty(), "{differences}");
+}
+
+#[test]
+fn digits_order_and_additional_output_are_compared() {
+    let shown = "99 rows (0 new, 99 duplicates), …\n…\ndone";
+    assert!(shows(shown, "99 rows  (0 new, 99 duplicates), 3 ms\none\ntwo\n\ndone\n"));
+    for actual in [
+        "99 rows (99 new, 0 duplicates), 3 ms\ndone",
+        "999 rows (0 new, 99 duplicates), 3 ms\ndone",
+        "done\n99 rows (0 new, 99 duplicates), 3 ms",
+        "99 rows (0 new, 99 duplicates), 3 ms\ndone\nerror",
+    ] {
+        assert!(!shows(shown, actual), "{actual}");
     }
 }
 

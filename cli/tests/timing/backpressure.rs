@@ -113,6 +113,7 @@ fn is_refused_with(reason: Reason, outcome: &Option<v1::Error>) -> bool {
 }
 
 #[test]
+#[ignore = "long: saturates the machine"]
 fn degraded_mode_refuses_low_priority_first_and_core_last() {
     let _exclusive = crate::exclusive();
     const ORDER: [Priority; 3] = [Priority::Low, Priority::Normal, Priority::Core];
@@ -216,6 +217,7 @@ fn principal_and_consumer_rate_limits_are_enforced() {
 
 /// Stalled consumers request 600 MB, and then producers publish 600 MB at once.
 #[test]
+#[ignore = "long: saturates the machine"]
 fn large_batches_and_stalled_consumers_stay_within_the_memory_budgets() {
     let _exclusive = crate::exclusive();
     let cluster = cluster_with_config("");

@@ -80,6 +80,7 @@ fn store_latency_requires_an_s3_server() {
 }
 
 #[test]
+#[ignore = "long: another benchmark"]
 fn bench_measures_a_paused_leader_host() {
     let _exclusive = crate::exclusive();
     assert!(failover("--fault pause")["phases_ms"]["elected"].is_number());
@@ -100,6 +101,7 @@ fn all_partitions_fail_over_when_their_leader_node_is_killed() {
 }
 
 #[test]
+#[ignore = "long: every benchmark"]
 fn benchmarks_run_on_a_secure_cluster_and_clean_up_and_a_ladder_stops_at_overload() {
     let _exclusive = crate::exclusive();
     let cluster = Cluster::start_with(LaunchOptions { secure: true, ..binary().into() }, "never").expect("starts");
@@ -121,7 +123,10 @@ fn benchmarks_run_on_a_secure_cluster_and_clean_up_and_a_ladder_stops_at_overloa
     assert!(node["samples"][0]["memory_mib"].as_f64() > Some(0.0), "{node}");
 
     let page = std::fs::read_to_string(out.join("index.html")).expect("a page");
-    assert!(["Rate ladder", "<polyline", "audit clean", "L-1"].iter().all(|text| page.contains(text)), "{page}");
+    assert!(
+        ["Rate ladder", "<polyline", "audit clean", "Publish p99, 200 B"].iter().all(|text| page.contains(text)),
+        "{page}"
+    );
     assert!(["<script", "<link", "src=", "url(", "NaN"].iter().all(|text| !page.contains(text)), "{page}");
 
     let ladder = "bench ladder --output json --rates 900000,950000 --size 16KiB --seconds 0.1 --warm-up 0";
@@ -145,6 +150,7 @@ fn all_benchmarks_include_the_faults_on_private_clusters() {
 }
 
 #[test]
+#[ignore = "long: another benchmark"]
 fn an_interrupted_soak_reports_a_pause_with_its_evidence() {
     let _exclusive = crate::exclusive();
     let args = "bench soak --private --output json --rate 200 --size 8KiB --retention-bytes 1MiB --warm-up 0";

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use jiff::{tz::TimeZone, Timestamp, ToSpan};
+use quorate_chaos::cluster::{network, volume};
 use serde_json::Value;
 
 use crate::common::{self, cluster, CommandOutput};
@@ -20,6 +21,7 @@ fn chaos(mut quorate: Command, config: &str, args: &[&str]) -> (CommandOutput, V
 }
 
 #[test]
+#[ignore = "long: another drill"]
 fn the_weekly_job_waits_for_its_window_and_passes() {
     let _exclusive = crate::exclusive();
     let cluster = cluster();
@@ -34,7 +36,7 @@ fn the_weekly_job_waits_for_its_window_and_passes() {
 }
 
 #[test]
-fn two_short_plans_pass() {
+fn a_paused_leader_and_a_storm_of_handoffs_pass() {
     let _exclusive = crate::exclusive();
     let (done, drills) =
         chaos(Command::new(common::binary()), "", &["run", "leader-paused", "handoff-storm", "--short"]);
@@ -42,29 +44,34 @@ fn two_short_plans_pass() {
     assert_eq!(drills.iter().filter(|drill| drill["verdict"] == "pass").count(), 2);
 }
 
+/// The supervisor dies with its node, so nothing proves the exit and the voters wait for their timeout.
+#[test]
+#[ignore = "long: another drill"]
+fn leader_killed_fails_without_an_exit_notice() {
+    let _exclusive = crate::exclusive();
+    let plan = tempfile::Builder::new().suffix(".toml").tempfile().expect("a file");
+    let text = common::quorate_offline(&["chaos", "plans", "leader-killed"]).ok().text();
+    std::fs::write(&plan, text.replace("\"kill\"", "\"kill-host\"\nduration = \"3s\"")).expect("writable");
+    let args = ["run", plan.path().to_str().expect("UTF-8"), "--short"];
+    let (_, drills) = chaos(Command::new(common::binary()), "", &args);
+    assert!(drills[0]["reasons"].to_string().contains("Longest acknowledgement gap"), "{}", drills[0]);
+}
+
 #[test]
 #[ignore = "long: over twenty drills, half of which need root"]
-fn every_built_in_plan_passes_or_is_a_known_failure() {
+fn every_built_in_plan_passes() {
     let _exclusive = crate::exclusive();
     let (_, drills) = chaos(Command::new(common::binary()), "", &["run", "all", "--short"]);
     assert_eq!(drills.len(), quorate_chaos::drill::plan::builtin().count());
-    let privileged =
-        quorate_chaos::cluster::network::unavailable().or_else(quorate_chaos::cluster::volume::unavailable).is_none();
-    let expected = |drill: &&Value| match drill["verdict"].as_str() {
-        Some("pass") => true,
-        // A known failure may miss its objectives. It may not lose or duplicate a record.
-        Some("fail") => {
-            let reasons = drill["reasons"].as_array().expect("a list");
-            drill["known_failure"].is_string() && reasons.iter().all(|reason| reason.to_string().contains("(limit "))
-        }
-        Some("skipped") if !privileged || drill["reasons"].to_string().contains("kcat is missing") => {
-            common::skip(&format!("{}: {}", drill["name"], drill["reasons"]));
-            true
-        }
-        _ => false,
-    };
-    let unexpected: Vec<&Value> = drills.iter().filter(|drill| !expected(drill)).collect();
-    assert!(unexpected.is_empty(), "{unexpected:#?}");
+    // A drill may be skipped only for something that this machine lacks.
+    let lacking = [network::unavailable(), volume::unavailable(), quorate_chaos::kafka::unavailable()];
+    let cannot_run = |drill: &&Value| lacking.iter().flatten().any(|reason| drill["reasons"][0] == **reason);
+    let not_passed = drills.iter().filter(|drill| drill["verdict"] != "pass");
+    let (skipped, failed): (Vec<&Value>, Vec<&Value>) = not_passed.partition(cannot_run);
+    assert!(failed.is_empty(), "{failed:#?}");
+    for drill in skipped {
+        common::skip(&format!("drill {}: {}", drill["name"], drill["reasons"][0]));
+    }
 }
 
 #[test]

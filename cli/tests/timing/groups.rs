@@ -41,6 +41,7 @@ fn a_stopped_member_is_replaced_after_3_s_is_fenced_when_it_wakes_and_rejoins() 
 }
 
 #[test]
+#[ignore = "long: repeated faults"]
 fn killing_or_pausing_the_observer_leader_changes_no_grant() {
     let _exclusive = crate::exclusive();
     let cluster = Cluster::start_with(binary(), "1s").unwrap_or_else(|e| panic!("{e}"));

@@ -17,6 +17,9 @@ use tokio::time::sleep;
 use crate::common::{cluster, eventually, peak_memory_mib, runtime, scrape};
 use crate::load::{audit, client, prepare_topic, processes_of, start_load, wait_for_acks};
 
+/// Longest time that a record of an unaffected partition may wait, during a fault or a flood of 6 s beside it.
+const MAX_QUIET_LATENCY: Duration = Duration::from_secs(1);
+
 /// The sum of a metric over the three data nodes; `None` if no node has it.
 fn total(cluster: &Cluster, metric: &str) -> Option<f64> {
     (1..=NODES).filter_map(|id| sample(&scrape(cluster.ports().node_metrics(id)), metric)).reduce(|a, b| a + b)
@@ -111,10 +114,9 @@ fn a_flooded_partition_leaves_others_served_in_bounded_memory() {
             assert!(memory <= MAX_MEMORY_MIB, "node-{id} used {memory} MiB");
         }
         let quiet = quiet.stop().await.expect("the load stops");
-        assert!(
-            quiet.timeline.longest_gap().length() < Duration::from_secs(5),
-            "the flood starved the quiet partition"
-        );
+        println!("quiet partition: {:?}", quiet.latency.summary());
+        assert!(quiet.worst_latency < MAX_QUIET_LATENCY, "a quiet record waited for {:?}", quiet.worst_latency);
+        assert!(quiet.failures.is_empty(), "{:?}", quiet.failures);
         audit(&cluster, "quiet", &quiet_from, quiet).await;
         audit(&cluster, "flooded", &from, flood.expect("the producers start").stats).await;
     });
@@ -157,9 +159,13 @@ fn a_stuck_partition_does_not_block_others_on_its_node() {
         pause(&view, ADDED, Duration::from_secs(6)).await;
         wait_for_acks(&stuck).await;
 
-        let (quiet, stuck) = (quiet.stop().await.expect("the load stops"), stuck.stop().await.expect("the load stops"));
-        let [quiet_gap, stuck_gap] = [&quiet, &stuck].map(|stats| stats.timeline.longest_gap().length().as_secs_f64());
-        assert!(stuck_gap > 5.0 && quiet_gap < 5.0, "stuck for {stuck_gap} s, the other partition for {quiet_gap} s");
+        let quiet = quiet.stop().await.expect("the load stops");
+        let stuck = stuck.stop().await.expect("the load stops");
+        let stuck_gap = stuck.timeline.longest_gap().length();
+        println!("stuck for {stuck_gap:?}; quiet partition: {:?}", quiet.latency.summary());
+        assert!(stuck_gap > Duration::from_secs(5), "the partition was stuck for only {stuck_gap:?}");
+        assert!(quiet.worst_latency < MAX_QUIET_LATENCY, "a quiet record waited for {:?}", quiet.worst_latency);
+        assert!(quiet.failures.is_empty(), "{:?}", quiet.failures);
         audit(&cluster, "quiet", &quiet_from, quiet).await;
         audit(&cluster, "stuck", &stuck_from, stuck).await;
     });

@@ -14,6 +14,7 @@ mod handoff;
 mod isolation;
 mod load;
 mod network;
+mod new_topic;
 mod slow_disk;
 
 use parking_lot::{Mutex, MutexGuard};

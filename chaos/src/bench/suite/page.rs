@@ -92,7 +92,7 @@ fn thresholds(suite: &Suite) -> Markup {
     html! {
         h2 { "Requirements of an order bus" }
         div.scroll { table {
-            tr { th {} th { "Requirement" } th.number { "Limit" } th.number { "Measured" } th.outcome { "Result" } }
+            tr { th { "Requirement" } th.number { "Limit" } th.number { "Measured" } th.outcome { "Result" } }
             @for threshold in &suite.thresholds {
                 @let (class, mark) = match threshold.outcome {
                     Outcome::Met => ("good", "✓ "),
@@ -100,7 +100,6 @@ fn thresholds(suite: &Suite) -> Markup {
                     Outcome::NotMeasured => ("soft", ""),
                 };
                 tr {
-                    td.soft.nowrap { (threshold.id) }
                     td { (threshold.name) }
                     td.number { (threshold.limit) }
                     td.number { (threshold.measured) }
@@ -296,10 +295,14 @@ fn failovers(reports: &[&Report]) -> Markup {
         let text = format!("{} · longest of {}: {}", format_ms(p50), figures.repeats, format_ms(max));
         Some(Bar { label: event.to_owned(), value: p50, text })
     };
+    let discarded: u32 = reports.iter().flat_map(|report| &report.failover).map(|figures| figures.discarded).sum();
     html! {
         @if !reports.is_empty() {
             h2 { "Failover" }
-            p.soft { "The median gap between two acknowledgements at the client." }
+            p.soft {
+                "The median gap between two acknowledgements at the client. Attempts that were discarded and repeated, \
+                 because a leader had moved beforehand or a handoff was refused: " (discarded) "."
+            }
             (bars("Failover gaps", &reports.iter().filter_map(bar).collect::<Vec<_>>()))
         }
     }

@@ -21,8 +21,6 @@ const HANDOFF_LIMIT_MS: f64 = 3_000.0;
 /// One requirement, and how the results compare with it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Threshold {
-    /// Its label, such as `L-1`.
-    pub id: &'static str,
     /// What is measured.
     pub name: String,
     /// The limit.
@@ -61,32 +59,29 @@ type Measurement = (String, Outcome);
 pub(super) fn evaluate(runs: &[Run]) -> Vec<Threshold> {
     let report = |name: &str| runs.iter().find(|run| run.name == name)?.report();
     let mut all = Vec::new();
-    let mut add = |id, name: &str, limit: &str, measurement: Option<Measurement>| {
+    let mut add = |name: &str, limit: &str, measurement: Option<Measurement>| {
         let (measured, outcome) = measurement.unwrap_or(("-".to_owned(), Outcome::NotMeasured));
-        all.push(Threshold { id, name: name.to_owned(), limit: limit.to_owned(), measured, outcome });
+        all.push(Threshold { name: name.to_owned(), limit: limit.to_owned(), measured, outcome });
     };
     for rate in ORDER_RATES {
         let p99 = at_rate(report("ladder"), rate, |step| within(step.latency_ms.p99, P99_LIMIT_MS));
-        add("L-1", &format!("Publish p99, 200 B at {rate} msgs/s"), "10 ms", p99);
+        add(&format!("Publish p99, 200 B at {rate} msgs/s"), "10 ms", p99);
     }
     for rate in ORDER_RATES {
         let p999 = at_rate(report("ladder"), rate, |step| within(step.latency_ms.p999, P999_LIMIT_MS));
-        add("L-2", &format!("Publish p99.9, 200 B at {rate} msgs/s"), "20 ms", p999);
+        add(&format!("Publish p99.9, 200 B at {rate} msgs/s"), "20 ms", p999);
     }
-    add("L-3", "p99.99 and maximum in a soak of 2 h", "50 ms, 200 ms", report("soak").and_then(soak));
+    add("p99.99 and maximum in a soak of 2 h", "50 ms, 200 ms", report("soak").and_then(soak));
     let gap = |name, limit| Some(within(report(name)?.failover.as_ref()?.gap_ms.max, limit));
-    add("F-1", "Write outage when a node is killed", "10 s", gap("failover-kill", FAILURE_LIMIT_MS));
-    add("F-1", "Write outage when a host falls silent", "10 s", gap("failover-pause", FAILURE_LIMIT_MS));
-    let absent = |text: &str| Some((text.to_owned(), Outcome::NotMeasured));
-    add("F-2", "Write outage when shared storage fails over", "5 s", absent("no shared storage"));
+    add("Write outage when a node is killed", "10 s", gap("failover-kill", FAILURE_LIMIT_MS));
+    add("Write outage when a host falls silent", "10 s", gap("failover-pause", FAILURE_LIMIT_MS));
     let mut audit = Audit::default();
     runs.iter().filter_map(Run::report).for_each(|report| audit.add(&report.audit));
     let none = |count: u64| (audit.acknowledged > 0).then(|| judge(count.to_string(), count == 0));
-    add("F-3", "Acknowledged records lost", "0", none(audit.lost).filter(|_| audit.lost > 0 || audit.unconfirmed == 0));
-    add("F-4", "Records reordered within a key", "0", none(audit.reordered));
-    add("F-5", "Write outage when a leader is moved", "3 s", gap("failover-handoff", HANDOFF_LIMIT_MS));
-    add("F-6", "Recovery without an operator", "always", recovery(runs));
-    add("F-7", "Writes continue without object storage", "300 s", absent("not on the write path"));
+    add("Acknowledged records lost", "0", none(audit.lost).filter(|_| audit.lost > 0 || audit.unconfirmed == 0));
+    add("Records reordered within a key", "0", none(audit.reordered));
+    add("Write outage when a leader is moved", "3 s", gap("failover-handoff", HANDOFF_LIMIT_MS));
+    add("Recovery without an operator", "always", recovery(runs));
     all
 }
 
@@ -135,9 +130,12 @@ mod tests {
     use crate::bench::{LadderFigures, SoakFigures};
     use crate::measure::LatencyMs;
 
-    fn outcomes(name: &str, report: Report, id: &str) -> Vec<Outcome> {
+    fn outcomes(name: &str, report: Report, requirement: &str) -> Vec<Outcome> {
         let all = evaluate(&[Run { name: name.to_owned(), result: RunResult::Report(Box::new(report)) }]);
-        all.iter().filter(|threshold| threshold.id == id).map(|threshold| threshold.outcome).collect()
+        all.iter()
+            .filter(|threshold| threshold.name.starts_with(requirement))
+            .map(|threshold| threshold.outcome)
+            .collect()
     }
 
     #[test]
@@ -145,9 +143,9 @@ mod tests {
         let latency_ms = LatencyMs { p99: 9.0, p999: 21.0, ..LatencyMs::default() };
         let steps = vec![LadderStep { rate: 5_000.0, sustained: true, latency_ms, ..LadderStep::default() }];
         let report = Report { ladder: Some(LadderFigures { steps, skipped_rates: vec![2e4] }), ..Report::default() };
-        assert_eq!(outcomes("ladder", report.clone(), "L-1"), [Outcome::Met, Outcome::Missed]);
-        assert_eq!(outcomes("ladder", report.clone(), "L-2"), [Outcome::Missed; 2]);
-        assert_eq!(outcomes("ladder", report, "F-1"), [Outcome::NotMeasured; 2]);
+        assert_eq!(outcomes("ladder", report.clone(), "Publish p99,"), [Outcome::Met, Outcome::Missed]);
+        assert_eq!(outcomes("ladder", report.clone(), "Publish p99.9,"), [Outcome::Missed; 2]);
+        assert_eq!(outcomes("ladder", report, "Write outage when a node"), [Outcome::NotMeasured]);
     }
 
     #[test]
@@ -155,7 +153,7 @@ mod tests {
         let soak = |measured_seconds, max| {
             let soak = Some(SoakFigures { measured_seconds, ..SoakFigures::default() });
             let report = Report { soak, latency_ms: LatencyMs { max, ..LatencyMs::default() }, ..Report::default() };
-            outcomes("soak", report, "L-3")[0]
+            outcomes("soak", report, "p99.99")[0]
         };
         assert_eq!(
             [soak(90.0, 10.0), soak(90.0, 300.0), soak(7_200.0, 10.0)],

@@ -92,7 +92,6 @@ pub fn weekly(
         seed: Some(seed),
         cluster,
         allow_majority: false,
-        known_failure: None,
         load,
         faults: vec![Fault::new(FaultKind::Kill, targets, down_for)],
         objectives,

@@ -42,8 +42,6 @@ pub struct Plan {
     /// Permits a fault on a majority of replicas or observers. Private clusters only.
     #[serde(default)]
     pub allow_majority: bool,
-    /// Why this plan is expected to fail today. It is shown beside the verdict and does not change it.
-    pub known_failure: Option<String>,
     /// The canary load.
     #[serde(default)]
     pub load: Load,

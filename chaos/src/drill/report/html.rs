@@ -45,9 +45,6 @@ pub fn report(report: &Report) -> String {
         @if !report.judgement.reasons.is_empty() {
             div.notice {
                 @for reason in &report.judgement.reasons { p { (reason) } }
-                @if let (Some(known), Verdict::Fail) = (&report.plan.known_failure, report.judgement.verdict) {
-                    p.soft { "Known failure: " (known) }
-                }
             }
         }
         @if !report.timeline.is_empty() { (summary(report)) (results(report)) }

@@ -27,8 +27,7 @@ pub fn suite(suite: &Suite, output: &Output) {
         return output.json(suite);
     }
     let rows = suite.thresholds.iter().map(|threshold| {
-        let name = format!("{} {}", threshold.id, threshold.name);
-        vec![name, threshold.limit.clone(), threshold.measured.clone(), threshold.outcome.to_string()]
+        vec![threshold.name.clone(), threshold.limit.clone(), threshold.measured.clone(), threshold.outcome.to_string()]
     });
     output.table(&["requirement", "limit", "measured", "result"], rows.collect(), &[]);
 }

@@ -290,10 +290,9 @@ pub fn list_plans(name: Option<&str>, output: &Output) -> Result<ExitCode, CliEr
     }
     if output.json {
         let describe = |(plan, text): &(Plan, &str)| {
-            let Plan { name, description, known_failure, .. } = plan;
+            let Plan { name, description, .. } = plan;
             json!({
-                "name": name, "description": description, "needs_root": needs_root(plan),
-                "known_failure": known_failure, "toml": text,
+                "name": name, "description": description, "needs_root": needs_root(plan), "toml": text,
             })
         };
         output.json(
@@ -303,7 +302,6 @@ pub fn list_plans(name: Option<&str>, output: &Output) -> Result<ExitCode, CliEr
         output.line(plans[0].1.trim_end());
     } else {
         let row = |(plan, _): &(Plan, &str)| {
-            let known = plan.known_failure.as_ref().map_or(String::new(), |why| format!(" Known failure: {why}"));
             vec![
                 plan.name.clone(),
                 if needs_root(plan) {
@@ -314,7 +312,7 @@ pub fn list_plans(name: Option<&str>, output: &Output) -> Result<ExitCode, CliEr
                     "-"
                 }
                 .to_owned(),
-                plan.description.clone() + &known,
+                plan.description.clone(),
             ]
         };
         output.table(&["plan", "needs", "description"], plans.iter().map(row).collect(), &[]);

@@ -147,7 +147,6 @@ pub fn brief(report: &Report, library: &Library) -> Value {
         "name": report.name,
         "verdict": report.judgement.verdict,
         "reasons": report.judgement.reasons,
-        "known_failure": report.plan.known_failure,
         "started_at": report.started_at,
         "seed": report.seed,
         "secure": report.secure,
@@ -167,9 +166,6 @@ pub fn brief(report: &Report, library: &Library) -> Value {
 pub fn summary(report: &Report, library: &Library, output: &Output) {
     output.line(&format!("{}: {}", report.name, report.judgement.verdict.to_string().to_uppercase()));
     report.judgement.reasons.iter().for_each(|reason| output.paragraph("because", reason));
-    if let (Some(known), Verdict::Fail) = (&report.plan.known_failure, report.judgement.verdict) {
-        output.paragraph("known", known);
-    }
     if report.skipped.is_none() {
         let (audit, measured) = (&report.audit, &report.measured);
         let mut records = format!(
@@ -212,10 +208,7 @@ pub fn table(reports: &[Report], library: &Library, output: &Output) {
             report.number.to_string(),
             report.started_at.strftime("%F %R").to_string(),
             report.name.clone(),
-            match (report.judgement.verdict, &report.plan.known_failure) {
-                (Verdict::Fail, Some(_)) => "fail (known)".to_owned(),
-                (verdict, _) => verdict.to_string(),
-            },
+            report.judgement.verdict.to_string(),
             format_optional_ms(report.measured.gap_ms),
             if report.skipped.is_some() { "-".to_owned() } else { report.audit.lost.to_string() },
         ]

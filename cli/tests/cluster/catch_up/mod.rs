@@ -52,6 +52,7 @@ fn hand_off(cluster: &Cluster, to: &str) {
 }
 
 #[test]
+#[ignore = "long: waits for retention and clock jumps"]
 fn a_node_far_behind_catches_up_by_snapshot_and_can_lead() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", TOPIC, "--partitions", "1"]).ok();

@@ -159,6 +159,7 @@ fn the_weekly_job_kills_over_ssh_and_checks_the_real_topics() {
 }
 
 #[test]
+#[ignore = "long: more drills"]
 fn a_kill_without_effect_is_not_exercised_and_missing_records_fail() {
     let site = Site::new();
     site.configure("", Some("true"));
@@ -174,6 +175,7 @@ fn a_kill_without_effect_is_not_exercised_and_missing_records_fail() {
 }
 
 #[test]
+#[ignore = "long: more drills"]
 fn a_signal_undoes_the_fault_and_no_second_drill_starts_meanwhile() {
     let site = Site::new();
     // Handoffs keep the cluster healthy, so only the locks can stop a second drill.
@@ -198,6 +200,7 @@ fn a_signal_undoes_the_fault_and_no_second_drill_starts_meanwhile() {
 }
 
 #[test]
+#[ignore = "long: more drills"]
 fn a_leftover_fault_and_an_aborted_drill_are_both_undone() {
     let site = Site::new();
     let mut drill = site.start_long_pause();

@@ -40,6 +40,7 @@ fn as_chaos_user(cluster: &Cluster) -> Command {
 }
 
 #[test]
+#[ignore = "long: another drill"]
 fn a_consumer_drill_needs_only_the_documented_rights_and_a_password() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = healthy_cluster(dir.path());

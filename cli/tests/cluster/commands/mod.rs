@@ -51,7 +51,7 @@ pub fn feed(line: &str, input: impl AsRef<[u8]>) -> CommandOutput {
 /// Creates a topic and waits until all its partitions serve.
 pub fn create(topic: &str, partitions: u32) {
     run(&format!("topic create {topic} --partitions {partitions} --keys 10000")).ok();
-    run(&format!("consume {topic} --until end --timeout 100s")).ok();
+    read(topic);
 }
 
 /// All values of a topic, one per line.

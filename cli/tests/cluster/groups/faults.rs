@@ -66,6 +66,7 @@ async fn kill_leader(view: &ClusterView, partition: u32) {
 }
 
 #[test]
+#[ignore = "long: repeated faults"]
 fn twenty_members_join_leave_and_die_while_leaders_are_killed() {
     churn(10, 3);
 }

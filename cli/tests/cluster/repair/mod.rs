@@ -177,6 +177,7 @@ fn a_lost_hosts_replica_is_replaced_elsewhere_after_30_s() {
 /// A snapshot transfer resumes after its receiver is killed. If the replacement is cancelled during the transfer, the
 /// old replica returns.
 #[test]
+#[ignore = "long: waits for a repair"]
 fn a_snapshot_transfer_resumes_after_a_kill_and_can_be_cancelled() {
     const PACE: u64 = 3 << 20;
     const ROWS: usize = 160;

@@ -89,6 +89,7 @@ fn damage_is_a_typed_error_and_an_alarm(cluster: &Cluster, store: &Path) {
 }
 
 #[test]
+#[ignore = "long: another kind of damage"]
 fn a_lost_manifest_is_reported_and_a_sweep_restores_what_is_still_local() {
     let store = tempfile::tempdir().expect("a folder");
     let cluster = with_store(cluster(), store.path(), "object_store_sweep_interval_s = 3600");

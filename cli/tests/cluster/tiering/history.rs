@@ -47,6 +47,7 @@ fn a_history_in_the_bucket_is_read_repaired_recovered_and_deleted() {
 }
 
 #[test]
+#[ignore = "long: another recovery"]
 fn a_recovered_dead_letter_is_retried_only_if_its_record_was_recovered() {
     let store = tempfile::tempdir().expect("a folder");
     let (mut old, from) = (with_store(cluster(), store.path(), ""), url(store.path()));
