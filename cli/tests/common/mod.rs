@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 use quorate_chaos::cluster::process::{ProcessId, Signal};
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::workload::orders;
-pub use quorate_testing::{eventually, has_programs, skip, until};
+pub use quorate_testing::{eventually, skip, until};
 use serde_json::Value;
 
 /// The binary under test.

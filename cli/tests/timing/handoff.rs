@@ -7,7 +7,6 @@ use futures::stream::{self, StreamExt};
 use quorate_chaos::audit::{end_offsets, read_back};
 use quorate_chaos::bench::{failover, FailoverSettings, Fault, Target};
 use quorate_chaos::cluster::fault::Injection;
-use quorate_chaos::cluster::process::ProcessId;
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::workload::{LoadSpec, OpenLoop};
 use quorate_client::PartitionNo;

@@ -6,6 +6,7 @@ mod secure;
 use std::path::Path;
 use std::process::Command;
 
+use quorate_testing::has_programs;
 use serde_json::Value;
 
 use crate::common::{self, cluster, kill_nodes, quorate_offline, CommandOutput};
@@ -108,7 +109,7 @@ fn a_blackout_or_a_missing_tool_skips_the_drill() {
 #[test]
 fn an_unhealthy_cluster_skips_the_drill_and_calls_the_webhook() {
     use std::io::{BufRead, BufReader, Read, Write};
-    if !common::has_programs(&["curl"]) {
+    if !has_programs(&["curl"]) {
         return;
     }
     let (cluster, dir) = (cluster(), tempfile::tempdir().unwrap());
@@ -141,7 +142,7 @@ fn an_unhealthy_cluster_skips_the_drill_and_calls_the_webhook() {
 
 #[test]
 fn systemd_accepts_the_service_and_the_timer() {
-    if !common::has_programs(&["systemd-analyze"]) {
+    if !has_programs(&["systemd-analyze"]) {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

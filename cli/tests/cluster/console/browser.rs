@@ -5,8 +5,9 @@ use std::process::Command;
 
 use quorate_chaos::cluster::Cluster;
 use quorate_client::{GroupConsumer, Record, StartAt};
+use quorate_testing::has_programs;
 
-use crate::common::{binary, cluster, has_programs, pytest, quorate, runtime, until};
+use crate::common::{binary, cluster, pytest, quorate, runtime, until};
 use crate::security::fixture::separate;
 
 fn run_browser(cluster: &Cluster, file: &str) {

@@ -9,7 +9,9 @@ mod package;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::common::{has_programs, CommandOutput};
+use quorate_testing::has_programs;
+
+use crate::common::CommandOutput;
 
 fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace")

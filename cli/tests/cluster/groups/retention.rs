@@ -5,7 +5,7 @@ use std::path::Path;
 use quorate_chaos::cluster::Cluster;
 use quorate_client::{Client, Offset, PartitionNo, Reason, Record, StartAt};
 
-use super::fixture::{next, next_error, within};
+use super::fixture::{next, next_error};
 use super::trace::{acknowledge, json, reset};
 use crate::common::{eventually, until};
 

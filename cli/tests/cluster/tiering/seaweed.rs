@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 
 use quorate_chaos::cluster::layout::ReservedPorts;
+use quorate_testing::has_programs;
 use serde_json::json;
 
-use crate::common::{has_programs, until, CommandOutput};
+use crate::common::{until, CommandOutput};
 
 /// A user who may use the bucket `history`. An admin would create any missing bucket by writing to it.
 pub const KEY: &str = "quorate";

@@ -1,7 +1,6 @@
 //! Receiving snapshots: resuming a transfer, committing only complete ones, and skipping segments that the replica has.
 
 use std::sync::{mpsc, Arc};
-use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::ids::{LogIndex, Offset, Term};
