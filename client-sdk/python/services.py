@@ -79,7 +79,7 @@ def data_nodes():
     """Addresses of the data nodes, from the first observer."""
     with grpc.insecure_channel(args.observers[0]) as channel:
         answer = directory_pb2_grpc.DirectoryStub(channel).ListNodes(directory_pb2.ListNodesRequest(), timeout=10)
-    return [node.address for node in answer.nodes if node.role == "server"]
+    return [node.address for node in answer.nodes if node.role == directory_pb2.NODE_ROLE_SERVER]
 
 
 def main():

@@ -1,55 +1,64 @@
 //! Rust client for Quorate, a replicated message log.
 //!
 //! Start with [`Client`], which creates a [`Producer`], a [`Consumer`], a [`GroupConsumer`] or an [`Admin`] handle.
+//! A call that the cluster refuses returns a [`Refusal`], whose [`Reason`] is a stable code.
 //!
-//! - [`net`] (feature `net`, on by default): the client, built on tokio and tonic.
-//! - [`dedup`] (feature `net`): skips records that the application has already processed.
-//! - [`core`]: the sans-IO state machines of the producer and of the group consumer.
+//! - [`admin`]: the arguments and results of [`Admin`].
+//! - [`blocking`]: a client for programs without an async runtime.
+//! - [`dedup`]: skips records that the application has already processed.
+//!
+//! # Features
+//!
+//! - `net`, on by default: the client, built on tokio and tonic.
+//! - `profile`: connection settings from a TOML file.
+//! - `sled`: a durable store for [`dedup`].
+//!
+//! # Stability
+//!
+//! What this documentation shows follows semantic versioning. Items that it hides are for Quorate's own tools and
+//! tests, and may change in any release.
 
-// Refusals are large (four strings) but rare. Boxing them everywhere would make the code harder to read.
-#![allow(clippy::result_large_err)]
-
+/// Unstable: the sans-IO state machines, which Quorate's simulator drives.
+#[doc(hidden)]
 pub mod core;
 #[cfg(feature = "net")]
 pub mod dedup;
 #[cfg(feature = "net")]
-pub mod net;
+mod net;
 
-pub use crate::core::config::OnGap;
-#[cfg(not(feature = "net"))]
-pub use crate::core::error::{SendError, Unresolved};
-pub use crate::core::group::dead_letter::DeadLetter;
-pub use crate::core::group::{GroupEvent, PartitionStatus, StallReason};
-pub use crate::core::key_outcome::KeyOutcome;
-pub use crate::core::receipt::{ProducerStats, Receipt};
-pub use crate::core::record::{Priority, Record};
-#[cfg(feature = "net")]
-pub use crate::net::{
-    Admin, Client, ClientBuilder, ConnectError, Consumer, ConsumerBuilder, ConsumerRecord, DeliveryFuture, KeyLookup,
-    LastCommitted, Outage, Producer, ProducerBuilder, ResumePoint, SendError, StartAt, TrySendError, Unresolved,
+pub use quorate_proto::batch::{Codec, Priority};
+pub use quorate_proto::enums::{Reason, RecordState, TraceEventKind};
+pub use quorate_proto::groups::{BadName, GroupName};
+pub use quorate_proto::ids::{
+    ClusterId, GroupEpoch, NodeId, Offset, PartitionNo, ProducerEpoch, ProducerId, Sequence, Term, TopicId,
 };
-#[cfg(feature = "net")]
-pub use crate::net::{Channel, ConnectErrorKind, Credentials, SecurityConfig, TlsConnector, TlsError};
-#[cfg(feature = "net")]
-pub use crate::net::{CommitFuture, Delivery, GroupConsumer, GroupConsumerBuilder, GroupEvents, GroupHandle};
-#[cfg(feature = "net")]
-pub use crate::net::{
-    DeadLetterQueue, GroupPartition, GroupResetReport, GroupStatus, OffsetChange, PartitionProgress, ResetTarget,
-    SettleReport, StoredDeadLetter,
-};
-#[cfg(feature = "net")]
-pub use crate::net::{KeyTrace, RecordTrace};
-#[cfg(feature = "profile")]
-pub use crate::net::{Profile, ProfileError};
-pub use quorate_proto::access::{AclRule, ResourcePattern, Right};
-pub use quorate_proto::batch::Codec;
-pub use quorate_proto::control::{Retention, RetentionChange};
-pub use quorate_proto::ids::{ClusterId, GroupEpoch, NodeId, Offset, PartitionNo, Term, TopicId};
-pub use quorate_proto::refusal::{Reason, Refusal};
-pub use quorate_proto::slot::Partitioner;
+pub use quorate_proto::refusal::Refusal;
 pub use quorate_proto::time::LogTime;
 
-/// Compiles the examples in the README.
-#[cfg(all(doctest, feature = "net"))]
-#[doc = include_str!("../README.md")]
-struct Readme;
+#[doc(inline)]
+pub use crate::core::{
+    config::OnGap,
+    consumer_record::ConsumerRecord,
+    group::dead_letter::{DeadLetter, DeliveryFailure},
+    group::{GroupEvent, PartitionStatus, StallReason},
+    key_outcome::KeyOutcome,
+    receipt::{ProducerStats, Receipt},
+    record::Record,
+    start_at::StartAt,
+};
+#[cfg(feature = "net")]
+pub use crate::net::*;
+
+/// Unstable: a struct literal for a `#[non_exhaustive]` type of another crate. The base defaults to `Default`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! filled {
+    ($type:ident { $($field:ident $(: $value:expr)?),+ $(, ..$base:expr)? $(,)? }) => {{
+        let mut filled: $type = $crate::filled!(@first $($base,)? Default::default());
+        $(filled.$field = $crate::filled!(@first $($value,)? $field);)+
+        filled
+    }};
+    (@first $first:expr $(, $other:expr)?) => {
+        $first
+    };
+}

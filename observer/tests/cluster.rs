@@ -326,7 +326,7 @@ async fn exits(leader: SocketAddr, follower: SocketAddr) {
     })
     .await;
     let nodes = DirectoryClient::new(channel(leader)).list_nodes(ListNodesRequest {}).await.expect("answers");
-    let health: Vec<_> = nodes.get_ref().nodes.iter().map(|n| (n.role.as_str(), n.id, n.health.as_str())).collect();
+    let health: Vec<_> = nodes.get_ref().nodes.iter().map(|n| (n.role().as_str(), n.id, n.health().as_str())).collect();
     assert!(health.contains(&("server", 3, "dead")), "{health:?}");
     assert_eq!(health.iter().filter(|(role, ..)| *role == "observer").count(), 3);
 }

@@ -7,18 +7,10 @@ use crate::v1::{AuditChain, AuditRecord};
 /// The `result` of a call that succeeded. Any other result is the name of a reason.
 pub const RESULT_OK: &str = "OK";
 
+#[doc(hidden)]
 impl AuditChain {
     /// Both chains.
     pub const ALL: [Self; 2] = [Self::Admin, Self::Denials];
-
-    /// The name in hashes, exports and messages.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Admin => "admin",
-            Self::Denials => "denials",
-        }
-    }
 }
 
 impl AuditRecord {
@@ -27,7 +19,7 @@ impl AuditRecord {
     pub fn compute_hash(&self) -> String {
         let (id, at_us, suppressed) = (self.id.to_string(), self.at_us.to_string(), self.suppressed.to_string());
         let fields: [&str; 13] = [
-            self.chain().name(),
+            self.chain().as_str(),
             &id,
             &at_us,
             &self.principal,

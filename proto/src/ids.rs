@@ -202,6 +202,7 @@ impl RaftGroupId {
     pub const DIRECTORY: Self = Self(1);
 }
 
+#[doc(hidden)]
 impl ProducerId {
     /// The number of low bits that all sessions of a producer share.
     const NAME_BITS: u32 = 96;

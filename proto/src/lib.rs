@@ -1,6 +1,7 @@
 //! Quorate's wire protocol, shared types and binary formats.
 //!
 //! - [`v1`], [`internal`]: the generated protobuf messages and, with the `grpc` feature, the services.
+//! - [`enums`]: the generated enums that the SDK re-exports.
 //! - [`ids`], [`time`]: a newtype for every ID, term, epoch, offset, index and clock.
 //! - [`control`]: control-plane messages such as permits, leases and reports. [`convert`] maps them to protobuf.
 //! - [`refusal`], [`reasons`]: the errors that clients receive.
@@ -21,6 +22,7 @@ pub mod batch;
 pub mod control;
 pub mod convert;
 pub mod entry;
+pub mod enums;
 pub mod file_header;
 pub mod groups;
 pub mod hash;
@@ -43,6 +45,8 @@ pub mod varint;
 /// Public messages (package `quorate.v1`).
 #[allow(missing_docs, clippy::all)]
 pub mod v1 {
+    pub use crate::enums::*;
+
     include!(concat!(env!("OUT_DIR"), "/quorate.v1.rs"));
 }
 

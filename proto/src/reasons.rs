@@ -44,7 +44,7 @@ pub const fn implied_outcome(reason: Reason) -> ImpliedOutcome {
         Reason::OutOfSequence | Reason::KeyTooOld => ImpliedOutcome::Either,
         // The results of earlier epochs are not retained (I4).
         Reason::ProducerFenced => ImpliedOutcome::Unknown,
-        Reason::Unspecified => ImpliedOutcome::Either,
+        Reason::Unknown => ImpliedOutcome::Either,
         _ => ImpliedOutcome::NotApplied,
     }
 }

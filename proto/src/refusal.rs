@@ -3,11 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
+pub use crate::enums::Reason;
 use crate::ids::{NodeId, PartitionNo, Sequence};
-pub use crate::v1::Reason;
 
 /// A refused request. `reason` is stable, and the texts are for humans.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Refusal {
     /// The reason code, documented in `docs/errors/<REASON>.md`.
     pub reason: Reason,
@@ -24,8 +25,10 @@ pub struct Refusal {
     /// The current leader's node, if known.
     pub leader: Option<NodeId>,
     /// For `OUT_OF_SEQUENCE`: the sequence number that the partition expects next.
+    #[doc(hidden)]
     pub expected_sequence: Option<Sequence>,
     /// How long ago the refusing node stopped leading the partition (protocol H1, F3).
+    #[doc(hidden)]
     pub released_ago: Option<Duration>,
     /// For `WRONG_PARTITION`: the partition that the record belongs to.
     pub expected_partition: Option<PartitionNo>,
@@ -69,6 +72,7 @@ impl Refusal {
 
     /// Sets the current leader's node.
     #[must_use]
+    #[doc(hidden)]
     pub fn with_leader(mut self, leader: Option<NodeId>) -> Self {
         self.leader = leader;
         self
@@ -76,6 +80,7 @@ impl Refusal {
 
     /// Sets how long ago the refusing node stopped leading.
     #[must_use]
+    #[doc(hidden)]
     pub fn released_ago(mut self, ago: Option<Duration>) -> Self {
         self.released_ago = ago;
         self
@@ -86,17 +91,40 @@ impl Refusal {
     pub fn is_definite(&self) -> bool {
         !self.maybe_applied
     }
+
+    /// Whether the same request may succeed later. If [`Self::maybe_applied`] is set, a retry of a record is only safe
+    /// with an idempotency key.
+    #[must_use]
+    pub fn is_retriable(&self) -> bool {
+        self.maybe_applied
+            || matches!(
+                self.reason,
+                Reason::NotLeader
+                    | Reason::NoLeader
+                    | Reason::Fenced
+                    | Reason::Handoff
+                    | Reason::Busy
+                    | Reason::Degraded
+                    | Reason::ObjectStoreUnavailable
+                    | Reason::Quota
+                    | Reason::StorageFull
+                    | Reason::Deadline
+                    | Reason::Unreachable
+                    | Reason::RefusedUnsafe
+            )
+    }
 }
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let outcome = if self.maybe_applied { "may have been applied" } else { "not applied" };
-        write!(f, "{}: {} ({}); {outcome}; {}", self.reason.as_str_name(), self.message, self.subject, self.action)
+        write!(f, "{}: {} ({}); {outcome}; {}", self.reason.as_str(), self.message, self.subject, self.action)
     }
 }
 
 impl std::error::Error for Refusal {}
 
+#[doc(hidden)]
 impl From<Refusal> for crate::v1::Error {
     fn from(refusal: Refusal) -> Self {
         Self {
@@ -114,6 +142,7 @@ impl From<Refusal> for crate::v1::Error {
     }
 }
 
+#[doc(hidden)]
 impl From<crate::v1::Error> for Refusal {
     fn from(error: crate::v1::Error) -> Self {
         let reason = error.reason();

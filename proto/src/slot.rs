@@ -1,14 +1,14 @@
 //! Partitioning. A key hashes to a slot, and the directory maps slots to partitions.
 
-use std::fmt;
 use std::str::FromStr;
 
+pub use crate::enums::Partitioner;
 use crate::ids::PartitionNo;
-pub use crate::v1::Partitioner;
 
 /// The number of slots of a topic with the `xxh3` partitioner. Changing it would change the partition of existing keys.
 pub const SLOT_COUNT: u32 = 4_096;
 
+#[doc(hidden)]
 impl Partitioner {
     /// The name of its hash function in route messages.
     #[must_use]
@@ -68,15 +68,7 @@ impl Partitioner {
     }
 }
 
-impl fmt::Display for Partitioner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Xxh3 => "xxh3",
-            Self::Murmur2 => "murmur2",
-        })
-    }
-}
-
+#[doc(hidden)]
 impl FromStr for Partitioner {
     type Err = &'static str;
 

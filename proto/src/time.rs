@@ -92,12 +92,14 @@ impl LogTime {
 
     /// Whether this is more than [`CLOCK_JUMP_THRESHOLD`] before or after `other` (W5).
     #[must_use]
+    #[doc(hidden)]
     pub fn is_clock_jump_from(self, other: Self) -> bool {
         self.since(other).max(other.since(self)) > CLOCK_JUMP_THRESHOLD
     }
 
     /// Whether this is less than [`CLOCK_JUMP_THRESHOLD`] after `earlier`. False if `earlier` is [`Self::ZERO`].
     #[must_use]
+    #[doc(hidden)]
     pub fn is_just_after(self, earlier: Self) -> bool {
         earlier != Self::ZERO && self >= earlier && self.since(earlier) < CLOCK_JUMP_THRESHOLD
     }

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 
 use quorate_proto::reasons::{all, implied_outcome, is_consistent, ImpliedOutcome};
-use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Error;
 
 fn pages() -> PathBuf {
@@ -15,7 +15,7 @@ fn pages() -> PathBuf {
 #[test]
 fn every_reason_has_a_page_in_five_parts() {
     for reason in all() {
-        let name = reason.as_str_name();
+        let name = reason.as_str();
         let path = pages().join(format!("{name}.md"));
         let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
         assert!(text.starts_with(&format!("# {name}\n")), "{name}: title");
@@ -36,7 +36,10 @@ fn every_page_belongs_to_a_reason() {
     for entry in std::fs::read_dir(pages()).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
-        assert!(name == "README" || Reason::from_str_name(&name).is_some(), "{name} is not a reason");
+        assert!(
+            name == "README" || quorate_proto::reasons::all().any(|reason| reason.as_str() == name),
+            "{name} is not a reason"
+        );
     }
     assert_eq!(all().count(), 39, "new reasons go at the end, without a gap");
 }

@@ -61,6 +61,7 @@ impl Connector {
     /// # Errors
     /// The server's certificate is not trusted or does not cover the host, the server refuses the client's
     /// certificate, or the connection breaks.
+    #[doc(hidden)]
     pub async fn connect<IO>(&self, address: &str, socket: IO) -> Result<ClientStream<IO>, HandshakeError>
     where
         IO: AsyncRead + AsyncWrite + Unpin,
@@ -72,6 +73,7 @@ impl Connector {
     ///
     /// # Errors
     /// The server's certificate is not trusted or does not cover the host, or the connection breaks.
+    #[doc(hidden)]
     pub async fn connect_http1<IO>(&self, address: &str, socket: IO) -> Result<ClientStream<IO>, HandshakeError>
     where
         IO: AsyncRead + AsyncWrite + Unpin,

@@ -24,7 +24,7 @@ pub async fn end_offsets(client: &Client, topic: &str) -> Result<PartitionOffset
         .await
         .map_err(|refusal| Error::new(format!("cannot describe {topic}: {refusal}")))?;
     let mut ends = Vec::new();
-    for number in 0..description.partitions {
+    for number in 0..description.partition_count {
         let partition = PartitionNo(number);
         let end = client
             .list_offset(topic, partition, StartAt::Latest)

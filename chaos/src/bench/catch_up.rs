@@ -6,7 +6,8 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use quorate_client::{Offset, Retention, StartAt};
+use quorate_client::{Offset, StartAt};
+use quorate_proto::control::Retention;
 
 use super::harness::{Harness, ProgressFn};
 use super::report::{CatchUpFigures, Report};

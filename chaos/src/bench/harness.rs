@@ -1,6 +1,8 @@
 //! What all benchmarks share: a cluster, a client, a fresh topic, and the final audit.
 
-use quorate_client::{Client, Reason, Retention};
+use quorate_client::admin::TopicSpec;
+use quorate_client::{Client, Reason};
+use quorate_proto::control::Retention;
 
 use super::report::Report;
 use super::target::Target;
@@ -96,7 +98,7 @@ impl Harness {
 }
 
 async fn create_topic(client: &Client, topic: &str, partitions: u32, retention: Retention) -> Result<(), Error> {
-    match client.admin().create_topic_with_retention(topic, partitions, retention).await {
+    match client.admin().create_topic(TopicSpec::new(topic).partitions(partitions).options(retention.into())).await {
         Err(refusal) if refusal.reason != Reason::AlreadyExists => {
             Err(Error::new(format!("cannot create topic {topic}: {refusal}")))
         }

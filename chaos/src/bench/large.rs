@@ -1,6 +1,6 @@
 //! `bench large`: large records at a fixed rate from many producers, to a consumer group with many members.
 
-use quorate_client::Retention;
+use quorate_proto::control::Retention;
 
 use super::fixed_rate::{FixedRate, FixedRateRun};
 use super::harness::{Harness, ProgressFn};

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_client::{GroupConsumer, GroupStatus, StartAt};
+use quorate_client::admin::GroupStatus;
+use quorate_client::{GroupConsumer, StartAt};
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

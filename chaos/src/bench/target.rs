@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_client::{Admin, RetentionChange};
+use quorate_client::admin::TopicOptions;
+use quorate_client::Admin;
 use quorate_proto::limits::KEYS_MIN_FLOOR;
 use tokio::sync::OnceCell;
 
@@ -99,8 +100,8 @@ async fn delete_topic(admin: &Admin, topic: &str) -> Result<bool, Error> {
         }
     }
     // A deleted topic keeps its reserved key capacity, so shrink that first. This is only an optimisation.
-    let _ = admin.alter_topic(topic, RetentionChange { keys: Some(KEYS_MIN_FLOOR), ..Default::default() }).await;
-    let plan = admin.delete_topic(topic, None).await?.plan;
-    admin.delete_topic(topic, Some(&plan)).await?;
+    let _ = admin.alter_topic(topic, TopicOptions::new().keys_min(KEYS_MIN_FLOOR)).await;
+    let plan = admin.plan_topic_deletion(topic).await?;
+    admin.delete_topic(topic, &plan.token).await?;
     Ok(true)
 }

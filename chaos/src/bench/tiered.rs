@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use futures::stream::{self, StreamExt};
-use quorate_client::{Offset, PartitionNo, RetentionChange};
+use quorate_client::admin::TopicOptions;
+use quorate_client::{Offset, PartitionNo};
 use quorate_proto::limits::RETENTION_BYTES_MIN;
 use serde::Serialize;
 
@@ -75,16 +76,16 @@ impl RemoteBacklog {
     /// Returns once the records below `end`, which is the end of the topic, are only in the store.
     pub(super) async fn offload(&mut self, bench: &Harness, end: Offset) -> Result<(), Error> {
         let (client, topic, admin) = (&bench.client, bench.topic.as_str(), bench.client.admin());
-        wait_for_status(client, topic, PartitionNo(0), |status| status.remote_end >= end.get()).await?;
+        wait_for_status(client, topic, PartitionNo(0), |status| status.remote_end >= end).await?;
         self.objects = self.store.bucket()?.list().await?;
         self.objects.retain(|(name, _)| name.contains("/segments/"));
 
         // A local limit also makes segments smaller, so it applies only for this step.
-        let limit = |bytes| RetentionChange { local_bytes: Some(bytes), ..Default::default() };
+        let limit = |bytes| TopicOptions::new().local_retention_bytes(bytes);
         admin.alter_topic(topic, limit(Some(RETENTION_BYTES_MIN))).await?;
         let padding = LoadSpec::one_producer(topic, rand::random(), PADDING_RECORD_BYTES as usize);
         OpenLoop::start(client, padding, PADDING_RATE, Some(PADDING_RECORDS)).await?.wait().await?;
-        wait_for_status(client, topic, PartitionNo(0), |status| status.local_start >= end.get()).await?;
+        wait_for_status(client, topic, PartitionNo(0), |status| status.local_start >= end).await?;
         admin.alter_topic(topic, limit(None)).await?;
 
         if let Some(latency) = self.latency {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorate_client::{Client, Profile};
+use quorate_client::{filled, Client, Profile};
 use rustix::process::Signal;
 
 use super::{POLL, WAIT_TIMEOUT};
@@ -397,7 +397,7 @@ impl Cluster {
     pub fn access(&self) -> Result<ClusterAccess, Error> {
         let profile = self.secure.then(|| Profile::read(&self.files.admin_profile())).transpose();
         let profile = profile.map_err(|error| Error::new(error.to_string()))?.unwrap_or_default();
-        ClusterAccess::load(Profile { observers: self.observers(), ..profile }, None)
+        ClusterAccess::load(filled!(Profile { observers: self.observers(), ..profile }), None)
     }
 
     /// The process ID of `quorate dev`.

@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
+use quorate_client::admin::{NodeDescription, NodeHealth, NodeRole, PartitionDescription, ReplicaState};
 use quorate_client::{Client, PartitionNo};
-use quorate_proto::v1::{NodeDescription, PartitionDescription};
 
 use super::{POLL, WAIT_TIMEOUT};
 use crate::cluster::process::ProcessId;
@@ -50,7 +50,7 @@ impl ClusterView {
         let started = Instant::now();
         loop {
             let nodes = self.nodes().await?;
-            let node = nodes.iter().find(|node| node.role == role && node.id == id);
+            let node = nodes.iter().find(|node| node.role.as_str() == role && node.id.get() == id);
             match node.map(|node| node.pid) {
                 Some(pid) if pid != 0 => {
                     let process = ProcessId(pid);
@@ -87,10 +87,10 @@ impl ClusterView {
         let mut all = Vec::new();
         for node in self.nodes().await? {
             let pid = ProcessId(node.pid);
-            if !pid.is_alive() || !pid.runs_subcommand(&node.role) {
+            if !pid.is_alive() || !pid.runs_subcommand(node.role.as_str()) {
                 continue;
             }
-            let server = node.role == "server";
+            let server = node.role == NodeRole::Server;
             if let Some(pid) = supervisor_of(pid).filter(|_| server) {
                 all.push(LocalProcess { role: "supervisor", name: format!("{}-supervisor", node.name), pid });
             }
@@ -116,8 +116,8 @@ impl ClusterView {
     /// # Errors
     /// There is no leader within 60 s.
     pub async fn leader(&self, topic: &str, partition: u32) -> Result<u64, Error> {
-        let found = self.wait(topic, partition, "a leader", |d| d.leader_node != 0).await?;
-        Ok(found.leader_node)
+        let found = self.wait(topic, partition, "a leader", |d| d.leader_node.is_some()).await?;
+        Ok(found.leader_id())
     }
 
     /// Waits until every replica of a partition has caught up with its leader, and every node is up.
@@ -126,8 +126,9 @@ impl ClusterView {
     /// One of these conditions was not met within 60 s.
     pub async fn wait_healthy(&self, topic: &str, partition: u32) -> Result<PartitionDescription, Error> {
         let healthy = |d: &PartitionDescription| {
-            let has_leader = d.replicas.iter().filter(|r| r.state == "leader").count() == 1;
-            let all_replicating = d.replicas.iter().all(|r| r.state == "leader" || r.state == "follower");
+            let has_leader = d.replicas.iter().filter(|r| r.state == ReplicaState::Leader).count() == 1;
+            let all_replicating =
+                d.replicas.iter().all(|r| r.state == ReplicaState::Leader || r.state == ReplicaState::Follower);
             // Reports are up to one heartbeat old, so a busy partition's followers seem a little behind.
             has_leader && all_replicating && d.authoritative && d.replicas.iter().all(|r| r.lag < 5_000)
         };
@@ -137,7 +138,7 @@ impl ClusterView {
         let found = loop {
             let found = self.wait(topic, partition, "three healthy replicas", healthy).await?;
             if found.term != term {
-                let leader = found.replicas.iter().find(|r| r.state == "leader");
+                let leader = found.replicas.iter().find(|r| r.state == ReplicaState::Leader);
                 (term, leader_index) = (found.term, leader.map_or(0, |leader| leader.last_index));
             } else if found.replicas.iter().all(|r| r.last_index >= leader_index) {
                 break found;
@@ -150,7 +151,7 @@ impl ClusterView {
         let started = Instant::now();
         loop {
             let nodes = self.nodes().await?;
-            if nodes.iter().all(|node| node.health == "up") {
+            if nodes.iter().all(|node| node.health == NodeHealth::Up) {
                 return Ok(found);
             }
             if started.elapsed() > WAIT_TIMEOUT {

@@ -10,8 +10,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_client::{Admin, Client, Reason};
-use quorate_proto::v1::GroupState;
+use quorate_client::admin::GroupState;
+use quorate_client::{Admin, Client, PartitionNo, Reason};
 
 use super::audit::{audit, GroupAudit};
 use super::event::{now, Event, EventKind, MemberNo};
@@ -131,13 +131,13 @@ impl GroupLoad {
         if names != running.iter().map(ToString::to_string).collect() {
             return Err(unstable(format!("it has {} members, and {} are running", names.len(), running.len())));
         }
-        if status.description.state() != GroupState::GroupStable {
+        if status.description.state != GroupState::Stable {
             return Err(unstable("it is not stable".to_owned()));
         }
         let mut owners = BTreeMap::new();
         for partition in status.partitions {
             let (number, progress) = (partition.partition.0, partition.progress?);
-            let granted = described.iter().find(|member| member.partitions.contains(&number));
+            let granted = described.iter().find(|member| member.partitions.contains(&PartitionNo(number)));
             let claimed = granted.filter(|member| progress.owner.as_ref() == Some(&member.name));
             let owner = claimed.and_then(|owner| running.iter().find(|member| member.to_string() == owner.name));
             let owner = owner.filter(|_| progress.offset.is_some());

@@ -12,7 +12,8 @@ mod producer;
 
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, ResetTarget, StartAt};
+use quorate_client::admin::ResetTarget;
+use quorate_client::{Client, StartAt};
 
 pub use audit::KafkaAudit;
 use consumer::Consumer;
@@ -66,8 +67,8 @@ impl KafkaLoad {
         Self::delete_group(client).await?;
         // With stored offsets the consumer needs no `auto.offset.reset`, which could hide a lost commit.
         let (admin, latest) = (client.admin(), ResetTarget::new(StartAt::Latest));
-        let preview = admin.reset_group(GROUP, topic, &latest, None).await?;
-        admin.reset_group(GROUP, topic, &latest, preview.plan.as_deref()).await?;
+        let preview = admin.plan_group_reset(GROUP, topic, &latest).await?;
+        admin.reset_group(GROUP, topic, &latest, &preview.plan.unwrap_or_default()).await?;
         let (from, run) = (end_offsets(client, topic).await?, rand::random());
         let kafka_topic = topic.strip_prefix("default/").unwrap_or(topic);
         let consumer = Consumer::start(&kcat, kafka_topic, GROUP)?;
@@ -90,7 +91,7 @@ impl KafkaLoad {
         }
         let reached = |(partition, goal): &(_, _)| committed.iter().any(|(p, at)| p == partition && *at >= Some(*goal));
         match status.description.kafka_coordinator {
-            coordinator @ 1.. if offsets.iter().all(reached) => Ok(coordinator),
+            Some(coordinator) if offsets.iter().all(reached) => Ok(coordinator.get()),
             _ => Err(Error::new(format!("group {GROUP} does not commit{}", self.consumer.last_error()))),
         }
     }

@@ -12,13 +12,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_proto::v1::{Failover, ListFailoversResponse};
+use quorate_client::admin::FailoverCause;
+use quorate_proto::v1::{Failover, ListFailoversResponse, OldProcess};
 use serde::Serialize;
 
 use crate::measure::{ms, Percentiles};
 
-/// Cause of a planned handoff.
-pub const HANDOFF: &str = "handoff";
 /// No rate per day is extrapolated from a shorter window.
 const MIN_RATE_WINDOW: Duration = Duration::from_secs(3_600);
 const DAY: f64 = 86_400.0;
@@ -76,7 +75,8 @@ pub struct Outage {
 
 /// Merges the unplanned failovers and the stalls that overlap into outages, oldest first.
 pub fn outages<'a>(records: impl IntoIterator<Item = &'a Failover>) -> Vec<Outage> {
-    let is_outage = |record: &&Failover| record.stall || (!record.withdrawn && record.cause != HANDOFF);
+    let is_outage =
+        |record: &&Failover| record.stall || (!record.withdrawn && record.cause() != FailoverCause::Handoff);
     let mut records: Vec<&Failover> = records.into_iter().filter(is_outage).collect();
     records.sort_by_key(|record| (&record.topic, record.partition, record.at_us));
     let mut outages: Vec<Outage> = Vec::new();
@@ -87,9 +87,13 @@ pub fn outages<'a>(records: impl IntoIterator<Item = &'a Failover>) -> Vec<Outag
             Some(last) if last.topic == topic && last.partition == partition && start_ms(last) <= last.duration_ms => {
                 last.duration_ms = last.duration_ms.max(start_ms(last) + duration_ms);
             }
-            _ => {
-                outages.push(Outage { topic, partition, at_us: record.at_us, duration_ms, cause: record.cause.clone() })
-            }
+            _ => outages.push(Outage {
+                topic,
+                partition,
+                at_us: record.at_us,
+                duration_ms,
+                cause: record.cause().to_string(),
+            }),
         }
     }
     outages.sort_by_key(|outage| outage.at_us);
@@ -124,8 +128,8 @@ pub struct Summary {
 /// Whether the observers wrongly suspected the old leader.
 #[must_use]
 pub fn is_false(failover: &Failover) -> bool {
-    let guessed = failover.cause == "silence" && failover.old_process == "alive";
-    failover.cause != HANDOFF && !failover.stall && (failover.withdrawn || guessed)
+    let guessed = failover.cause() == FailoverCause::Silence && failover.old_process() == OldProcess::Alive;
+    failover.cause() != FailoverCause::Handoff && !failover.stall && (failover.withdrawn || guessed)
 }
 
 /// The time from the last sign of life of the old leader to the end of the last phase.
@@ -146,7 +150,7 @@ pub fn summary(recorded: &ListFailoversResponse, within: Option<Duration>) -> Su
     let mut by: BTreeMap<(bool, &str), Vec<&Failover>> = BTreeMap::new();
     let in_window = || recorded.failovers.iter().filter(|failover| failover.at_us >= since);
     for failover in in_window().filter(|failover| !failover.stall) {
-        by.entry((failover.cause == HANDOFF, &failover.cause)).or_default().push(failover);
+        by.entry((failover.cause() == FailoverCause::Handoff, failover.cause().as_str())).or_default().push(failover);
     }
     let unplanned = by.iter().filter(|((planned, _), _)| !planned).flat_map(|(_, all)| all.iter().copied());
     let changed: Vec<f64> = unplanned.filter(|f| !f.withdrawn).map(|f| ms(total(f))).collect();
@@ -172,7 +176,7 @@ fn by_cause(cause: &str, all: &[&Failover]) -> CauseSummary {
     let changed: Vec<&&Failover> = all.iter().filter(|failover| !failover.withdrawn).collect();
     let mut phases: BTreeMap<String, Vec<f64>> = BTreeMap::new();
     for phase in changed.iter().flat_map(|failover| &failover.phases) {
-        phases.entry(phase.name.clone()).or_default().push(ms(Duration::from_micros(phase.duration_us)));
+        phases.entry(phase.name().to_string()).or_default().push(ms(Duration::from_micros(phase.duration_us)));
     }
     let totals: Vec<f64> = changed.iter().map(|failover| ms(total(failover))).collect();
     CauseSummary {
@@ -187,19 +191,22 @@ fn by_cause(cause: &str, all: &[&Failover]) -> CauseSummary {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::v1::Phase;
+    use quorate_proto::v1::{FailoverPhase, Phase};
 
     use super::*;
 
     const SECOND: i64 = 1_000_000;
 
-    fn failover(at_s: i64, cause: &str, duration_ms: u64, old_process: &str) -> Failover {
-        let phase = |name: &str, part: u64| Phase { name: name.to_owned(), duration_us: part * 1_000 };
+    fn failover(at_s: i64, cause: FailoverCause, duration_ms: u64, old_process: OldProcess) -> Failover {
+        let phase = |name: FailoverPhase, part: u64| Phase { name: name.into(), duration_us: part * 1_000 };
         Failover {
-            cause: cause.to_owned(),
+            cause: cause.into(),
             at_us: at_s * SECOND,
-            phases: vec![phase("suspected", duration_ms / 2), phase("elected", duration_ms - duration_ms / 2)],
-            old_process: old_process.to_owned(),
+            phases: vec![
+                phase(FailoverPhase::Suspected, duration_ms / 2),
+                phase(FailoverPhase::Elected, duration_ms - duration_ms / 2),
+            ],
+            old_process: old_process.into(),
             ..Failover::default()
         }
     }
@@ -210,9 +217,10 @@ mod tests {
 
     #[test]
     fn failovers_are_grouped_by_cause_and_handoffs_are_listed_separately() {
-        let mut all: Vec<Failover> = (1..=200).map(|n| failover(n, "exit_notice", n as u64, "dead")).collect();
-        all.push(failover(300, "handoff", 900, "alive"));
-        all.push(failover(301, "silence", 1_400, "silent"));
+        let mut all: Vec<Failover> =
+            (1..=200).map(|n| failover(n, FailoverCause::ExitNotice, n as u64, OldProcess::Dead)).collect();
+        all.push(failover(300, FailoverCause::Handoff, 900, OldProcess::Alive));
+        all.push(failover(301, FailoverCause::Silence, 1_400, OldProcess::Silent));
         let sum = summary(&recorded(all, 24), None);
         let causes: Vec<(&str, usize)> = sum.causes.iter().map(|c| (c.cause.as_str(), c.count)).collect();
         assert_eq!(causes, [("exit_notice", 200), ("silence", 1), ("handoff", 1)]);
@@ -228,9 +236,10 @@ mod tests {
         let stall = |at_s, duration_ms| Failover {
             stall: true,
             withdrawn: true,
-            ..failover(at_s, "commit_stall", duration_ms, "")
+            ..failover(at_s, FailoverCause::CommitStall, duration_ms, OldProcess::Unknown)
         };
-        let all = vec![failover(13, "fence_lost", 1_500, "alive"), stall(10, 3_200), stall(60, 2_000)];
+        let all =
+            vec![failover(13, FailoverCause::FenceLost, 1_500, OldProcess::Alive), stall(10, 3_200), stall(60, 2_000)];
         let sum = summary(&recorded(all, 24), None);
         assert_eq!((sum.failovers, sum.false_failovers), (1, 0));
         assert_eq!(sum.outages.iter().map(|outage| outage.duration_ms).collect::<Vec<_>>(), [4_500.0, 2_000.0]);
@@ -238,13 +247,13 @@ mod tests {
 
     #[test]
     fn only_a_wrong_suspicion_is_a_false_failover() {
-        let mut withdrawn = failover(5, "unheard", 1_600, "alive");
+        let mut withdrawn = failover(5, FailoverCause::Unheard, 1_600, OldProcess::Alive);
         withdrawn.withdrawn = true;
         let all = vec![
-            failover(1, "silence", 1_400, "dead"),
-            failover(2, "silence", 1_400, "silent"),
-            failover(3, "silence", 1_400, "alive"),
-            failover(4, "fence_lost", 1_400, "alive"),
+            failover(1, FailoverCause::Silence, 1_400, OldProcess::Dead),
+            failover(2, FailoverCause::Silence, 1_400, OldProcess::Silent),
+            failover(3, FailoverCause::Silence, 1_400, OldProcess::Alive),
+            failover(4, FailoverCause::FenceLost, 1_400, OldProcess::Alive),
             withdrawn,
         ];
         let sum = summary(&recorded(all, 48), None);
@@ -256,7 +265,10 @@ mod tests {
 
     #[test]
     fn a_window_excludes_older_records_and_a_short_one_has_no_rate() {
-        let all = vec![failover(10, "silence", 10, "alive"), failover(7_000, "silence", 10, "alive")];
+        let all = vec![
+            failover(10, FailoverCause::Silence, 10, OldProcess::Alive),
+            failover(7_000, FailoverCause::Silence, 10, OldProcess::Alive),
+        ];
         let all = recorded(all, 2);
         assert_eq!(summary(&all, None).false_per_day, Some(24.0));
         let half = summary(&all, Some(Duration::from_secs(1_800)));

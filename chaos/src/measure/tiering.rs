@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_client::admin::{NodeRole, TieringStatus};
 use quorate_client::{Client, PartitionNo};
 use quorate_proto::v1::replica_client::ReplicaClient;
-use quorate_proto::v1::{MetricsRequest, TieringStatus};
+use quorate_proto::v1::MetricsRequest;
 
 use super::metrics::sample;
 use crate::Error;
@@ -32,7 +33,7 @@ impl StoreTraffic {
     /// A node does not answer.
     pub async fn fetch(client: &Client) -> Result<Self, Error> {
         let mut pages = String::new();
-        for node in client.admin().list_nodes().await?.nodes.iter().filter(|node| node.role == "server") {
+        for node in client.admin().list_nodes().await?.nodes.iter().filter(|node| node.role == NodeRole::Server) {
             let failed = |cause: String| Error::new(format!("cannot read the metrics of {}: {cause}", node.name));
             let channel = client.security().channel(&node.address).map_err(|error| failed(error.to_string()))?;
             let mut request = tonic::Request::new(MetricsRequest { prefixes: vec!["quorate_object_store_".into()] });
@@ -76,11 +77,12 @@ pub async fn wait_for_status(
             Some(status) if reached(&status) => return Ok(status),
             status => status.unwrap_or_default(),
         };
-        let TieringStatus { local_start, remote_end, error, .. } = status;
+        let local_start = status.local_start.get();
+        let remote_end = status.remote_end.get();
         if local_start + remote_end > progress {
             (progress, progress_at) = (local_start + remote_end, Instant::now());
         } else if progress_at.elapsed() > PROGRESS_TIMEOUT {
-            let cause = if error.is_empty() { "the leader reports no error" } else { &error };
+            let cause = status.error.as_deref().unwrap_or("the leader reports no error");
             return Err(Error::new(format!(
                 "{topic}/{} is stuck, uploaded up to offset {remote_end} and local from {local_start}: {cause}",
                 partition.0

@@ -11,8 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_client::{Client, PartitionNo, StartAt};
-use quorate_proto::v1::{self, PartitionDescription, VerifyRequest};
+use quorate_client::admin::{NodeDescription, NodeRole, PartitionDescription};
+use quorate_client::{Client, StartAt};
+use quorate_proto::v1::{self, VerifyRequest};
 
 pub use compare::{compare, last_common, Difference, Digests};
 pub use scan::ReplicaScan;
@@ -125,7 +126,7 @@ pub async fn verify(
     }
     let differences = with_faults(&results, differences);
     let (topic, group) = (partition.topic.clone(), partition.raft_group_id);
-    Ok(Comparison { topic, partition: partition.partition, group, from, to, results, differences })
+    Ok(Comparison { topic, partition: partition.partition.get(), group, from, to, results, differences })
 }
 
 /// Has the leader read all of a partition's objects from the object store, and check them against the digest chain in
@@ -141,8 +142,8 @@ pub async fn verify_remote(
 ) -> Result<Comparison, Error> {
     let nodes = client.admin().list_nodes().await?.nodes;
     // The leader may have changed while earlier partitions were verified.
-    let mut partition = client.admin().describe_partition(&partition.topic, PartitionNo(partition.partition)).await?;
-    partition.replicas.retain(|replica| replica.node == partition.leader_node);
+    let mut partition = client.admin().describe_partition(&partition.topic, partition.partition).await?;
+    partition.replicas.retain(|replica| Some(replica.node) == partition.leader_node);
     let request = VerifyRequest { remote: true, bytes_per_second, ..request(&partition, 0, 0) };
     let mut results = scan_all(client, &partition, &nodes, &request, progress).await;
     if results.is_empty() {
@@ -157,7 +158,7 @@ pub async fn verify_remote(
     let offsets = intact.chain(differences.iter().flat_map(|found| [found.from, found.to]));
     let (from, to) = (offsets.clone().min().unwrap_or_default(), offsets.max().unwrap_or_default());
     let PartitionDescription { topic, partition, raft_group_id: group, .. } = partition;
-    Ok(Comparison { topic, partition, group, from, to, results, differences })
+    Ok(Comparison { topic, partition: partition.get(), group, from, to, results, differences })
 }
 
 /// Compares the replicas' digests at offset `end`, which must be a committed end of the log. Returns the bytes read.
@@ -168,7 +169,7 @@ pub async fn verify_remote(
 /// # Errors
 /// A replica did not answer, found damage, or has a different digest.
 pub async fn compare_newest(client: &Client, partition: &PartitionDescription, end: u64) -> Result<u64, Error> {
-    let start = client.list_offset(&partition.topic, PartitionNo(partition.partition), StartAt::Earliest).await?;
+    let start = client.list_offset(&partition.topic, partition.partition, StartAt::Earliest).await?;
     if start.get() >= end {
         return Ok(0);
     }
@@ -200,7 +201,7 @@ fn agreement(results: &[ReplicaResult], end: u64) -> Result<u64, Error> {
 fn request(partition: &PartitionDescription, from: u64, to: u64) -> VerifyRequest {
     let PartitionDescription { topic, partition, raft_group_id, .. } = partition.clone();
     VerifyRequest {
-        partition: Some(v1::Partition { topic, partition, raft_group_id }),
+        partition: Some(v1::Partition { topic, partition: partition.get(), raft_group_id }),
         from_offset: from,
         to_offset: to,
         max_wait_ms: CATCH_UP_WAIT_MS,
@@ -211,26 +212,28 @@ fn request(partition: &PartitionDescription, from: u64, to: u64) -> VerifyReques
 /// The first local offset and the end, from the leader or else from its last report to the observers.
 async fn range(client: &Client, partition: &PartitionDescription) -> (u64, u64) {
     let offset = |at| async move {
-        let call = client.list_offset(&partition.topic, PartitionNo(partition.partition), at);
+        let call = client.list_offset(&partition.topic, partition.partition, at);
         Some(tokio::time::timeout(LEADER_TIMEOUT, call).await.ok()?.ok()?.get())
     };
     let to = offset(StartAt::Latest).await;
     let from = if to.is_some() { offset(StartAt::Earliest).await } else { None };
-    let to = to.unwrap_or(partition.high_watermark);
-    let local_start = partition.tiering.as_ref().map_or(0, |tiering| tiering.local_start);
-    (from.unwrap_or(partition.low_watermark).max(local_start).min(to), to)
+    let to = to.unwrap_or(partition.high_watermark.get());
+    let local_start = partition.tiering.as_ref().map_or(0, |tiering| tiering.local_start.get());
+    (from.unwrap_or(partition.low_watermark.get()).max(local_start).min(to), to)
 }
 
 async fn scan_all(
     client: &Client,
     partition: &PartitionDescription,
-    nodes: &[v1::NodeDescription],
+    nodes: &[NodeDescription],
     request: &VerifyRequest,
     progress: &ScanProgress,
 ) -> Vec<ReplicaResult> {
     join_all(partition.replicas.iter().map(|replica| async move {
-        let address =
-            nodes.iter().find(|node| node.role == "server" && node.id == replica.node).map(|node| node.address.clone());
+        let address = nodes
+            .iter()
+            .find(|node| node.role == NodeRole::Server && node.id == replica.node)
+            .map(|node| node.address.clone());
         let scan = match address {
             Some(address) => scan::scan_replica(client.security(), &address, request.clone(), progress).await,
             None => Err("the observers do not know its node's address".to_owned()),

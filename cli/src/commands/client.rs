@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use quorate_proto::v1::ClientsOfVersion;
+use quorate_client::admin::ClientsOfVersion;
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{escape, shorten, Output, Text};
@@ -25,11 +25,11 @@ this command do. Kafka clients are not included.")]
 
 pub async fn run(command: ClientCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let ClientCommand::List = command;
-    let admin = client(global).await?.admin();
-    let list = with_timeout(global, "client list", async { Ok(admin.list_nodes().await?) }).await?;
+    let admin = admin(global).await?;
+    let list = admin.list_nodes().await?;
     let as_json = || {
         let clients: Value = list.clients.iter().map(to_json).collect();
-        json!({ "schema": "quorate.clients.v1", "clients": clients, "as_of_us": list.as_of_us })
+        json!({ "schema": "quorate.clients.v1", "clients": clients, "as_of_us": list.as_of.0 })
     };
     output.result(as_json, || to_text(&list.clients));
     Ok(Exit::Ok.into())
@@ -63,12 +63,14 @@ pub fn to_json(of: &ClientsOfVersion) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use quorate_client::filled;
+
     use super::*;
 
     #[test]
     fn a_client_cannot_control_the_terminal_or_widen_the_table() {
         let hostile = format!("\x1b[2J{}", "x".repeat(200));
-        let of = ClientsOfVersion { version: hostile.clone(), client_ids: vec![hostile], ..Default::default() };
+        let of = filled!(ClientsOfVersion { version: hostile.clone(), client_ids: vec![hostile] });
         let text = to_text(&[of]).to_string();
         assert!(!text.contains('\x1b') && text.lines().all(|line| line.chars().count() <= 80), "{text}");
     }

@@ -7,7 +7,7 @@ use clap::Subcommand;
 use quorate_client::PartitionNo;
 
 use crate::commands::partition;
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
@@ -38,21 +38,23 @@ Example:
 }
 
 pub async fn run(command: LeaderCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let admin = client(global).await?.admin();
+    let admin = admin(global).await?;
     match command {
         LeaderCommand::Handoff { partition, to, no_pin } => {
             let (topic, number) = partition::parse(&partition)?;
             let number = PartitionNo(number);
-            let before = Box::pin(async { Ok(admin.describe_partition(&topic, number).await?) });
-            let before = with_timeout(global, "leader handoff", before).await?;
+            let before = admin.describe_partition(&topic, number).await?;
             let started = Instant::now();
-            let call = async { Ok(admin.handoff(&topic, number, &to, !no_pin).await?) };
-            let after = with_timeout(global, "leader handoff", call).await?;
+            let after = if no_pin {
+                admin.handoff(&topic, number, &to).await?
+            } else {
+                admin.pin_leader(&topic, number, &to).await?
+            };
             let elapsed = started.elapsed();
             if output.json {
                 let mut value = partition::to_json(&after);
                 value["schema"] = "quorate.handoff.v1".into();
-                value["from"] = before.leader.clone().into();
+                value["from"] = before.leader.clone().unwrap_or_default().into();
                 value["took_ms"] = (elapsed.as_secs_f64() * 1000.0).into();
                 output.json(&value);
             } else {
@@ -69,8 +71,7 @@ pub async fn run(command: LeaderCommand, global: &GlobalArgs, output: &Output) -
         }
         LeaderCommand::Unpin { partition } => {
             let (topic, number) = partition::parse(&partition)?;
-            let call = async { Ok(admin.unpin_leader(&topic, PartitionNo(number)).await?) };
-            let after = with_timeout(global, "leader unpin", call).await?;
+            let after = admin.unpin_leader(&topic, PartitionNo(number)).await?;
             if output.json {
                 let mut value = partition::to_json(&after);
                 value["schema"] = "quorate.partition.v1".into();

@@ -4,11 +4,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use quorate_client::admin::{NodeDescription, NodeRole};
 use quorate_client::Admin;
-use quorate_proto::v1::NodeDescription;
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{plural, Output};
@@ -40,17 +40,16 @@ pub enum NodeCommand {
 }
 
 pub async fn run(command: NodeCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let admin = async || Ok::<_, CliError>(client(global).await?.admin());
     match command {
-        NodeCommand::List => list(&admin().await?, global, output).await,
-        NodeCommand::Drain { node, within } => drain(&admin().await?, &node, within, global, output).await,
-        NodeCommand::Undrain { node } => undrain(&admin().await?, &node, global, output).await,
+        NodeCommand::List => list(&admin(global).await?, output).await,
+        NodeCommand::Drain { node, within } => drain(&admin(global).await?, &node, within, global, output).await,
+        NodeCommand::Undrain { node } => undrain(&admin(global).await?, &node, output).await,
         NodeCommand::Remove(args) => super::scaling::remove(&args, global, output).await,
     }
 }
 
-async fn undrain(admin: &Admin, node: &str, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let after = with_timeout(global, "node undrain", async { Ok(admin.drain_node(node, false).await?) }).await?;
+async fn undrain(admin: &Admin, node: &str, output: &Output) -> Result<ExitCode, CliError> {
+    let after = admin.undrain_node(node).await?;
     if output.json {
         output.json(&json!({ "schema": "quorate.node.v1", "node": to_json(&after) }));
     } else {
@@ -59,8 +58,8 @@ async fn undrain(admin: &Admin, node: &str, global: &GlobalArgs, output: &Output
     Ok(Exit::Ok.into())
 }
 
-async fn list(admin: &Admin, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let list = with_timeout(global, "node list", async { Ok(admin.list_nodes().await?) }).await?;
+async fn list(admin: &Admin, output: &Output) -> Result<ExitCode, CliError> {
+    let list = admin.list_nodes().await?;
     if output.json {
         let nodes: Vec<Value> = list.nodes.iter().map(to_json).collect();
         output.json(&json!({
@@ -68,7 +67,7 @@ async fn list(admin: &Admin, global: &GlobalArgs, output: &Output) -> Result<Exi
             "nodes": nodes,
             "directory_version": list.directory_version,
             "authoritative": list.authoritative,
-            "as_of_us": list.as_of_us,
+            "as_of_us": list.as_of.0,
             "clients": list.clients.iter().map(super::client::to_json).collect::<Vec<_>>(),
         }));
         return Ok(Exit::Ok.into());
@@ -76,17 +75,16 @@ async fn list(admin: &Admin, global: &GlobalArgs, output: &Output) -> Result<Exi
     let row = |n: &NodeDescription| {
         vec![
             n.name.clone(),
-            n.role.clone(),
+            n.role.to_string(),
             n.address.clone(),
             n.pid.to_string(),
-            [&n.health, &n.state, &n.disk]
-                .map(String::as_str)
+            [n.health.as_str(), n.state_text(), n.disk_problem().unwrap_or_default()]
                 .into_iter()
                 .filter(|text| !text.is_empty())
                 .collect::<Vec<_>>()
                 .join(", "),
-            if n.role == "server" { n.leaders.to_string() } else { "-".to_owned() },
-            if n.role == "server" { n.replicas.to_string() } else { "-".to_owned() },
+            if n.role == NodeRole::Server { n.leaders.to_string() } else { "-".to_owned() },
+            if n.role == NodeRole::Server { n.replicas.to_string() } else { "-".to_owned() },
         ]
     };
     let header = ["name", "role", "address", "pid", "health", "leaders", "replicas"];
@@ -97,17 +95,17 @@ async fn list(admin: &Admin, global: &GlobalArgs, output: &Output) -> Result<Exi
         output.item(&format!("clients {version}, protocol {}, {} connected{names}", one.protocol_version, one.count));
     }
     let source = if list.authoritative { "from the observer leader" } else { "not authoritative" };
-    output.line(&format!("as of {}, {source}", format_timestamp(list.as_of_us)));
+    output.line(&format!("as of {}, {source}", format_timestamp(list.as_of.0)));
     Ok(Exit::Ok.into())
 }
 
 /// The observers' explanation of why a leader cannot leave the node.
 async fn drain_blocker(admin: &Admin, node: &str) -> Option<String> {
-    let all = admin.explain(None, None).await.ok()?;
-    let left = all.explanations.iter().filter(|one| one.leader == node);
+    let all = admin.explain_cluster().await.ok()?;
+    let left = all.explanations.iter().filter(|one| one.leader.as_deref() == Some(node));
     left.into_iter().find_map(|one| {
         let remark = one.remarks.iter().find(|remark| remark.blocks_handoff)?;
-        Some(format!("{}/{}: {}", one.topic, one.partition, remark.text))
+        Some(format!("{}/{}: {}", one.topic, one.partition.get(), remark.text))
     })
 }
 
@@ -119,8 +117,7 @@ async fn drain(
     global: &GlobalArgs,
     output: &Output,
 ) -> Result<ExitCode, CliError> {
-    let call = async { Ok(admin.drain_node(node, true).await?) };
-    let mut now = with_timeout(global, "node drain", call).await?;
+    let mut now = admin.drain_node(node).await?;
     let (started, before) = (Instant::now(), now.leaders);
     let id = now.id;
     while now.leaders > 0 {
@@ -128,8 +125,7 @@ async fn drain(
         if started.elapsed() >= limit || global.time_left().is_some_and(|left| left < 2 * POLL) {
             output.progress("");
             let (name, left) = (&now.name, now.leaders);
-            let why = with_timeout(global, "node drain", async { Ok(drain_blocker(admin, name).await) }).await;
-            let why = why.ok().flatten().map(|why| format!(" ({why})")).unwrap_or_default();
+            let why = drain_blocker(admin, name).await.map(|why| format!(" ({why})")).unwrap_or_default();
             let (waited, before) = (started.elapsed(), plural(before, "partition"));
             return Err(CliError::error(format!(
                 "{name} still leads {left} of {before} after {waited:.1?}{why}; it stays drained and keeps \
@@ -137,9 +133,8 @@ async fn drain(
             )));
         }
         tokio::time::sleep(POLL).await;
-        let list = async { Ok(admin.list_nodes().await?) };
-        let list = with_timeout(global, "node drain", list).await?;
-        if let Some(found) = list.nodes.into_iter().find(|n| n.id == id && n.role == "server") {
+        let list = admin.list_nodes().await?;
+        if let Some(found) = list.nodes.into_iter().find(|n| n.id == id && n.role == NodeRole::Server) {
             now = found;
         }
     }
@@ -157,15 +152,15 @@ async fn drain(
 pub fn to_json(n: &NodeDescription) -> Value {
     json!({
         "name": n.name,
-        "id": n.id,
-        "role": n.role,
+        "id": n.id.get(),
+        "role": n.role.as_str(),
         "address": n.address,
         "fault_domain": n.fault_domain,
         "pid": n.pid,
         "incarnation": n.incarnation,
-        "health": n.health,
-        "state": n.state,
-        "disk": n.disk,
+        "health": n.health.as_str(),
+        "state": n.state_text(),
+        "disk": n.disk_problem().unwrap_or_default(),
         "leaders": n.leaders,
         "replicas": n.replicas,
         "version": n.version,

@@ -10,7 +10,7 @@ use quorate_observer::{run_observer, ExitAction, ObserverConfig, ObserverError};
 
 use serde_json::json;
 
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::{print_stderr, CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
@@ -90,8 +90,8 @@ fn start_console(config: ObserverConfig, tls: Option<quorate_host::tls::NodeTls>
 
 /// Previews the rebuild of the directory (protocol M5), or executes it if `plan` is given.
 pub async fn rebuild(plan: Option<&str>, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let admin = client(global).await?.admin();
-    let answer = with_timeout(global, "observer rebuild", async { Ok(admin.rebuild_directory(plan).await?) }).await?;
+    let admin = admin(global).await?;
+    let answer = admin.unstable().rebuild_directory(plan).await?;
     if output.json {
         output.json(&json!({
             "schema": "quorate.rebuild.v1",

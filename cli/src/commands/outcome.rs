@@ -9,7 +9,7 @@ use quorate_client::{Client, KeyLookup, KeyOutcome, LogTime};
 use quorate_proto::names::TopicName;
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::{client, within_timeout};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
@@ -90,8 +90,8 @@ pub struct KeyQuery<'a> {
 impl<'a> KeyQuery<'a> {
     pub async fn new(args: KeyArgs, global: &'a GlobalArgs) -> Result<Self, CliError> {
         let client = client(global).await?;
-        let find = async { Ok(client.list_partitions(&args.topic).await?) };
-        let partitions = with_timeout(global, "topic lookup", find).await?.len();
+
+        let partitions = within_timeout(global, "topic lookup", client.list_partitions(&args.topic)).await?.len();
         Ok(Self { args, global, client, partitions })
     }
 
@@ -172,7 +172,7 @@ impl<'a> KeyQuery<'a> {
                 value["retained_since_us"] = remembers_since.0.into();
             }
             KeyOutcome::Indeterminate { cause: why, .. } => {
-                value["reason"] = why.reason.as_str_name().into();
+                value["reason"] = why.reason.as_str().into();
                 value["message"] = why.to_string().into();
             }
             KeyOutcome::Voided { .. } => {}
@@ -223,7 +223,7 @@ impl<'a> KeyQuery<'a> {
                     "{} ({})\nThe record may or may not be committed. `quorate why {partition_name}` shows the cause; \
                      then ask again.",
                     why.message,
-                    why.reason.as_str_name()
+                    why.reason.as_str()
                 );
                 (format!("{partition_name} did not answer in time"), advice)
             }

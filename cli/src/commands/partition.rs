@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use quorate_client::PartitionNo;
-use quorate_proto::v1::PartitionDescription;
+use quorate_client::admin::PartitionDescription;
+use quorate_client::{NodeId, PartitionNo};
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
@@ -51,9 +51,8 @@ pub async fn run(command: PartitionCommand, global: &GlobalArgs, output: &Output
         }
     };
     let (topic, number) = parse(&partition)?;
-    let admin = client(global).await?.admin();
-    let call = async { Ok(admin.describe_partition(&topic, PartitionNo(number)).await?) };
-    let found = with_timeout(global, "partition describe", call).await?;
+    let admin = admin(global).await?;
+    let found = admin.describe_partition(&topic, PartitionNo(number)).await?;
     if output.json {
         let mut value = to_json(&found);
         value["schema"] = "quorate.partition.v1".into();
@@ -62,7 +61,7 @@ pub async fn run(command: PartitionCommand, global: &GlobalArgs, output: &Output
         show(output, &found);
     }
     // Scripts use the exit code to check for a leader. Without an observer majority, that is unknown.
-    let led = found.leader_node != 0 && found.authoritative;
+    let led = found.leader_node.is_some() && found.authoritative;
     Ok(if led { Exit::Ok.into() } else { Exit::Unhealthy.into() })
 }
 
@@ -74,9 +73,8 @@ async fn break_glass(
     output: &Output,
 ) -> Result<ExitCode, CliError> {
     let (topic, number) = parse(partition)?;
-    let admin = client(global).await?.admin();
-    let call = Box::pin(async { Ok(admin.break_glass(&topic, PartitionNo(number), node, plan).await?) });
-    let answer = with_timeout(global, "partition break-glass", call).await?;
+    let admin = admin(global).await?;
+    let answer = admin.unstable().break_glass(&topic, PartitionNo(number), node, plan).await?;
     if output.json {
         output.json(&json!({
             "schema": "quorate.break_glass.v1",
@@ -122,11 +120,7 @@ pub fn topic_or_partition(text: &str, exists: impl Fn(&str) -> bool) -> Result<(
 
 /// The leader's name, or a dash.
 pub fn leader(partition: &PartitionDescription) -> String {
-    if partition.leader_node == 0 {
-        "-".to_owned()
-    } else {
-        partition.leader.clone()
-    }
+    partition.leader.clone().unwrap_or_else(|| "-".to_owned())
 }
 
 /// One partition as JSON.
@@ -137,10 +131,10 @@ pub fn to_json(p: &PartitionDescription) -> Value {
         .map(|r| {
             json!({
                 "node": r.node_name,
-                "node_id": r.node,
+                "node_id": r.node.get(),
                 "replica": r.replica,
-                "state": r.state,
-                "disk": r.disk,
+                "state": r.state.as_str(),
+                "disk": r.disk_problem().unwrap_or_default(),
                 "last_index": r.last_index,
                 "lag": r.lag,
             })
@@ -148,55 +142,59 @@ pub fn to_json(p: &PartitionDescription) -> Value {
         .collect();
     json!({
         "topic": p.topic,
-        "partition": p.partition,
+        "partition": p.partition.get(),
         "raft_group_id": p.raft_group_id,
-        "leader": (p.leader_node != 0).then(|| p.leader.clone()),
-        "leader_id": (p.leader_node != 0).then_some(p.leader_node),
-        "epoch": p.epoch,
+        "leader": p.leader,
+        "leader_id": p.leader_node.map(NodeId::get),
+        "epoch": p.leader_epoch.get(),
         "term": p.term,
         "permit_epoch": p.permit_epoch,
         "replicas": replicas,
-        "lease_remaining_ms": (p.lease_remaining_ms >= 0).then_some(p.lease_remaining_ms),
-        "low_watermark": p.low_watermark,
-        "high_watermark": p.high_watermark,
-        "oldest_record_us": (p.oldest_record_us != 0).then_some(p.oldest_record_us),
+        "lease_remaining_ms": p.lease_remaining.map(|left| left.as_millis() as u64),
+        "low_watermark": p.low_watermark.get(),
+        "high_watermark": p.high_watermark.get(),
+        "oldest_record_us": p.oldest_record_at.map(|at| at.0),
         "tiering": crate::commands::topic::tiering::to_json(p),
-        "keys_since_us": (p.keys_since_us != 0).then_some(p.keys_since_us),
+        "keys_since_us": p.keys_since.map(|at| at.0),
         "key_window_shortened": p.key_window_shortened,
-        "shed_priorities": (!p.shed_priorities.is_empty()).then(|| p.shed_priorities.clone()),
-        "digest": (!p.digest.is_empty()).then(|| p.digest.clone()),
-        "pinned_to": (!p.pinned_to.is_empty()).then(|| p.pinned_to.clone()),
+        "shed_priorities": p.shed_priorities.refused(),
+        "digest": p.digest,
+        "pinned_to": p.pinned_to,
         "authoritative": p.authoritative,
-        "as_of_us": p.as_of_us,
+        "as_of_us": p.as_of.0,
     })
 }
 
 fn show(output: &Output, p: &PartitionDescription) {
-    let lease = if p.lease_remaining_ms < 0 { "unknown".to_owned() } else { format!("{} ms", p.lease_remaining_ms) };
-    output.line(&format!("{}/{} (group {})", p.topic, p.partition, p.raft_group_id));
-    output.line(&format!("leader {}, epoch {}, lease {lease}, end offset {}", leader(p), p.epoch, p.high_watermark));
-    if p.oldest_record_us != 0 {
-        output.line(&format!("earliest offset {}, appended {}", p.low_watermark, format_timestamp(p.oldest_record_us)));
+    let lease = p.lease_remaining.map_or("unknown".to_owned(), |left| format!("{} ms", left.as_millis()));
+    output.line(&format!("{}/{} (group {})", p.topic, p.partition.get(), p.raft_group_id));
+    output.line(&format!(
+        "leader {}, epoch {}, lease {lease}, end offset {}",
+        leader(p),
+        p.leader_epoch.get(),
+        p.high_watermark.get()
+    ));
+    if let Some(at) = p.oldest_record_at {
+        output.line(&format!("earliest offset {}, appended {}", p.low_watermark.get(), format_timestamp(at.0)));
     }
-    if p.keys_since_us != 0 {
+    if let Some(since) = p.keys_since {
         let short = if p.key_window_shortened { ": SHORTER than 24 h (docs/runbooks/keys-short.md)" } else { "" };
-        output.line(&format!("idempotency keys kept since {}{short}", format_timestamp(p.keys_since_us)));
+        output.line(&format!("idempotency keys kept since {}{short}", format_timestamp(since.0)));
     }
-    if !p.shed_priorities.is_empty() {
-        let refused = &p.shed_priorities;
+    if let Some(refused) = p.shed_priorities.refused() {
         output.line(&format!("DEGRADED: the log is behind; refusing {refused} (docs/runbooks/log-behind.md)"));
     }
-    if !p.pinned_to.is_empty() {
-        output.line(&format!("pinned to {} (`quorate leader unpin` removes the pin)", p.pinned_to));
+    if let Some(node) = &p.pinned_to {
+        output.line(&format!("pinned to {node} (`quorate leader unpin` removes the pin)"));
     }
-    if !p.digest.is_empty() {
-        output.line(&format!("digest {}", p.digest));
+    if let Some(digest) = &p.digest {
+        output.line(&format!("digest {digest}"));
     }
     let rows = p.replicas.iter().map(|r| {
         vec![
             r.node_name.clone(),
             r.replica.to_string(),
-            if r.disk.is_empty() { r.state.clone() } else { format!("{}, {}", r.state, r.disk) },
+            r.disk_problem().map_or(r.state.to_string(), |disk| format!("{}, {disk}", r.state)),
             r.last_index.to_string(),
             r.lag.to_string(),
         ]
@@ -207,7 +205,7 @@ fn show(output: &Output, p: &PartitionDescription) {
     } else {
         "not authoritative: no recent report from its leader or the observer leader"
     };
-    output.line(&format!("as of {}, {source}", format_timestamp(p.as_of_us)));
+    output.line(&format!("as of {}, {source}", format_timestamp(p.as_of.0)));
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use quorate_client::PartitionNo;
 
 use super::{partition, task};
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
@@ -51,28 +51,29 @@ Example:
 }
 
 pub async fn run(command: ReplicaCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let (name, partition, from, to, wait) = match command {
+    let (partition, from, to, wait) = match command {
         ReplicaCommand::Replace { partition, on, to, wait } => {
             let to = to.unwrap_or_else(|| on.clone());
-            ("replica replace", partition, on, to, wait)
+            (partition, on, to, wait)
         }
         ReplicaCommand::Move { from, to, .. } if from == to => {
             let what = format!("the replica is already on {from}; use `quorate replica replace` to rebuild it there");
             return Err(CliError::usage(what));
         }
-        ReplicaCommand::Move { partition, from, to, wait } => ("replica move", partition, from, to, wait),
+        ReplicaCommand::Move { partition, from, to, wait } => (partition, from, to, wait),
     };
     let (topic, number) = partition::parse(&partition)?;
-    let admin = client(global).await?.admin();
-    let call = Box::pin(async { Ok(admin.replace_replica(&topic, PartitionNo(number), &from, &to).await?) });
-    let started = with_timeout(global, name, call).await?;
+    let admin = admin(global).await?;
+    let started = admin.replace_replica(&topic, PartitionNo(number), &from, &to).await?;
     if wait {
         return task::wait(&admin, started.id, global, output).await;
     }
     task::show(&started, output);
     if !output.json {
-        output
-            .note(&format!("`quorate task wait {0}` waits for it; `quorate task cancel {0}` cancels it.", started.id));
+        output.note(&format!(
+            "`quorate task wait {0}` waits for it; `quorate task cancel {0}` cancels it.",
+            started.id.get()
+        ));
     }
     Ok(Exit::Ok.into())
 }

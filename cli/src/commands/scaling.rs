@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use quorate_client::admin::{NodeShare, ScalingReport, TaskId};
 use quorate_client::Admin;
-use quorate_proto::v1::{NodeShare, ScalingResponse};
 use serde_json::{json, Value};
 
 use super::task;
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{plural, Output};
@@ -50,8 +50,8 @@ pub struct RemoveArgs {
 }
 
 pub async fn rebalance(args: &RebalanceArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let admin = client(global).await?.admin();
-    let answer = with_timeout(global, "cluster rebalance", async { Ok(admin.rebalance(args.execute).await?) }).await?;
+    let admin = admin(global).await?;
+    let answer = if args.execute { admin.rebalance().await? } else { admin.preview_rebalance().await? };
     let is_balanced = answer.moves == 0 && answer.nodes.iter().all(|node| node.leaders == node.leaders_after);
     if is_balanced && answer.task.is_none() && !output.json {
         show_shares(&answer, output);
@@ -62,16 +62,19 @@ pub async fn rebalance(args: &RebalanceArgs, global: &GlobalArgs, output: &Outpu
 }
 
 pub async fn remove(args: &RemoveArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let admin = client(global).await?.admin();
-    let call = async { Ok(admin.remove_nodes(&args.nodes, !args.dry_run).await?) };
-    let answer = with_timeout(global, "node remove", call).await?;
+    let admin = admin(global).await?;
+    let answer = if args.dry_run {
+        admin.preview_node_removal(&args.nodes).await?
+    } else {
+        admin.remove_nodes(&args.nodes).await?
+    };
     report(&admin, &answer, args.wait, &format!("quorate node remove {}", args.nodes.join(" ")), global, output).await
 }
 
 /// Prints the expected result, and then the task or the `command` that would start it.
 async fn report(
     admin: &Admin,
-    answer: &ScalingResponse,
+    answer: &ScalingReport,
     wait: bool,
     command: &str,
     global: &GlobalArgs,
@@ -82,8 +85,8 @@ async fn report(
     } else if !wait {
         output.json(&to_json(answer));
     }
-    match answer.task.as_ref().map(|task| task.id) {
-        Some(id) if wait => return task::wait(admin, id, global, output).await,
+    match answer.task.as_ref().map(|task| task.id.get()) {
+        Some(id) if wait => return task::wait(admin, TaskId(id), global, output).await,
         Some(id) => {
             output.note(&format!("`quorate task wait {id}` waits for it; `quorate task cancel {id}` cancels it."))
         }
@@ -92,7 +95,7 @@ async fn report(
     Ok(Exit::Ok.into())
 }
 
-fn show_shares(answer: &ScalingResponse, output: &Output) {
+fn show_shares(answer: &ScalingReport, output: &Output) {
     let change = |now: u32, after: u32| if now == after { now.to_string() } else { format!("{now} -> {after}") };
     let row = |node: &NodeShare| {
         let (replicas, leaders) =
@@ -102,11 +105,11 @@ fn show_shares(answer: &ScalingResponse, output: &Output) {
     output.table(&["node", "fault domain", "replicas", "leaders"], answer.nodes.iter().map(row).collect(), &[2, 3]);
 }
 
-fn show(answer: &ScalingResponse, command: &str, output: &Output) {
+fn show(answer: &ScalingReport, command: &str, output: &Output) {
     show_shares(answer, output);
     let moves = plural(answer.moves, "replica");
     match &answer.task {
-        Some(task) => output.line(&format!("Task {} has started, and will copy {moves}.", task.id)),
+        Some(task) => output.line(&format!("Task {} has started, and will copy {moves}.", task.id.get())),
         None => {
             output.line(&format!("This would copy {moves}. Nothing was changed. To start it:"));
             output.line(&format!("  {command}"));
@@ -114,7 +117,7 @@ fn show(answer: &ScalingResponse, command: &str, output: &Output) {
     }
 }
 
-fn to_json(answer: &ScalingResponse) -> Value {
+fn to_json(answer: &ScalingReport) -> Value {
     let node = |node: &NodeShare| {
         json!({
             "name": node.name,

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_chaos::measure::ms;
-use quorate_chaos::measure::slo::{is_false, summary, total, CauseSummary, DurationStats, Summary, HANDOFF};
+use quorate_chaos::measure::slo::{is_false, summary, total, CauseSummary, DurationStats, Summary};
+use quorate_client::admin::FailoverCause;
 use quorate_proto::time::human_duration;
-use quorate_proto::v1::Failover;
+use quorate_proto::v1::{Failover, OldProcess};
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{plural, Output};
@@ -37,13 +38,12 @@ pub struct SloArgs {
 }
 
 pub async fn run(args: SloArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let client = client(global).await?;
-    let admin = client.admin();
-    let recorded = with_timeout(global, "slo", async { Ok(admin.list_failovers(MAX_RECORDS).await?) }).await?;
+    let admin = admin(global).await?;
+    let recorded = admin.unstable().list_failovers(MAX_RECORDS).await?;
     let sum = summary(&recorded, args.since);
     let counted: Vec<&Failover> = recorded.failovers.iter().filter(|f| f.at_us >= sum.since_us).collect();
     // A failover that is still in progress has no record yet.
-    let open = with_timeout(global, "slo", async { Ok(admin.explain(None, None).await?) }).await?;
+    let open = admin.explain_cluster().await?;
     let open = open.partitions - open.serving;
     let newest = &counted[counted.len().saturating_sub(args.limit as usize)..];
     if output.json {
@@ -83,8 +83,13 @@ fn show_summary(sum: &Summary, output: &Output) {
         let [p50, p99, worst] = figures(spread);
         vec![name.to_owned(), count.to_string(), p50, p99, worst, false_count]
     };
-    let false_count =
-        |cause: &CauseSummary| if cause.cause == HANDOFF { "-".to_owned() } else { cause.false_count.to_string() };
+    let false_count = |cause: &CauseSummary| {
+        if cause.cause == FailoverCause::Handoff.as_str() {
+            "-".to_owned()
+        } else {
+            cause.false_count.to_string()
+        }
+    };
     let mut rows: Vec<Vec<String>> =
         sum.causes.iter().map(|c| row(&c.cause.replace('_', " "), c.count, c.total_ms, false_count(c))).collect();
     rows.push(row("all unplanned", sum.failovers, sum.total_ms, sum.false_failovers.to_string()));
@@ -104,18 +109,18 @@ fn phase_ms(micros: u64) -> f64 {
 
 pub fn to_json(f: &Failover) -> Value {
     let phases: Vec<Value> =
-        f.phases.iter().map(|p| json!({ "name": p.name, "ms": phase_ms(p.duration_us) })).collect();
+        f.phases.iter().map(|p| json!({ "name": p.name().as_str(), "ms": phase_ms(p.duration_us) })).collect();
     json!({
         "id": f.id,
         "topic": f.topic,
         "partition": f.partition,
         "raft_group_id": f.raft_group_id,
-        "cause": f.cause,
+        "cause": f.cause().as_str(),
         "old_leader_id": f.old_leader_node,
         "new_leader_id": f.new_leader_node,
         "old_term": f.old_term,
         "new_term": f.new_term,
-        "old_process": (!f.old_process.is_empty()).then(|| f.old_process.clone()),
+        "old_process": (f.old_process() != OldProcess::Unknown).then(|| f.old_process().as_str()),
         "withdrawn": f.withdrawn,
         "stall": f.stall,
         "by_operator": f.by_operator,
@@ -129,7 +134,7 @@ pub fn to_json(f: &Failover) -> Value {
 fn show(output: &Output, f: &Failover) {
     let remark = match (f.withdrawn, is_false(f)) {
         _ if f.stall => ", no failover",
-        (true, _) if f.cause == HANDOFF => ", cancelled: the leader stayed",
+        (true, _) if f.cause() == FailoverCause::Handoff => ", cancelled: the leader stayed",
         (true, _) => ", withdrawn: the leader stayed",
         (false, true) => ", false: the old leader was alive",
         _ => "",
@@ -137,10 +142,18 @@ fn show(output: &Output, f: &Failover) {
     output.line("");
     output.line(&format!(
         "{}/{}  node {} -> node {}  {}{remark}",
-        f.topic, f.partition, f.old_leader_node, f.new_leader_node, f.cause
+        f.topic,
+        f.partition,
+        f.old_leader_node,
+        f.new_leader_node,
+        f.cause()
     ));
     output.line(&format!("    {}, {} ms", format_timestamp(f.at_us), ms(total(f))));
     for phase in &f.phases {
-        output.line(&format!("    {:<24}{:>10.2} ms", phase.name.replace('_', " "), phase_ms(phase.duration_us)));
+        output.line(&format!(
+            "    {:<24}{:>10.2} ms",
+            phase.name().as_str().replace('_', " "),
+            phase_ms(phase.duration_us)
+        ));
     }
 }

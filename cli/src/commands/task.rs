@@ -4,11 +4,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
+use quorate_client::admin::{TaskDescription, TaskId, TaskKind, TaskState};
 use quorate_client::Admin;
-use quorate_proto::v1::TaskDescription;
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
@@ -40,10 +40,10 @@ pub enum TaskCommand {
 }
 
 pub async fn run(command: TaskCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let admin = client(global).await?.admin();
+    let admin = admin(global).await?;
     match command {
         TaskCommand::List => {
-            let list = with_timeout(global, "task list", async { Ok(admin.list_tasks(MAX_LISTED).await?) }).await?;
+            let list = admin.list_tasks(MAX_LISTED).await?;
             if output.json {
                 let tasks: Vec<Value> = list.tasks.iter().map(to_json).collect();
                 output.json(
@@ -53,7 +53,13 @@ pub async fn run(command: TaskCommand, global: &GlobalArgs, output: &Output) -> 
                 output.line("There are no tasks.");
             } else {
                 let row = |t: &TaskDescription| {
-                    vec![t.id.to_string(), t.subject.clone(), movement(t), state(t), format_timestamp(t.started_at_us)]
+                    vec![
+                        t.id.get().to_string(),
+                        t.subject.clone(),
+                        movement(t),
+                        state(t),
+                        format_timestamp(t.started_at.0),
+                    ]
                 };
                 let header = ["task", "subject", "change", "state", "started"];
                 output.table(&header, list.tasks.iter().map(row).collect(), &[0]);
@@ -61,30 +67,31 @@ pub async fn run(command: TaskCommand, global: &GlobalArgs, output: &Output) -> 
             Ok(Exit::Ok.into())
         }
         TaskCommand::Show { task } => {
-            let found = with_timeout(global, "task show", async { Ok(admin.describe_task(task).await?) }).await?;
+            let found = admin.describe_task(TaskId(task)).await?;
             show(&found, output);
             Ok(Exit::Ok.into())
         }
-        TaskCommand::Wait { task } => wait(&admin, task, global, output).await,
+        TaskCommand::Wait { task } => wait(&admin, TaskId(task), global, output).await,
         TaskCommand::Cancel { task } => {
-            let found = with_timeout(global, "task cancel", async { Ok(admin.cancel_task(task).await?) }).await?;
+            let found = admin.cancel_task(TaskId(task)).await?;
             show(&found, output);
             Ok(Exit::Ok.into())
         }
     }
 }
 
-pub async fn wait(admin: &Admin, task: u64, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+pub async fn wait(admin: &Admin, id: TaskId, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
+    let task = id.get();
     loop {
-        let found = with_timeout(global, "task wait", async { Ok(admin.describe_task(task).await?) }).await?;
-        if found.ended_at_us != 0 {
+        let found = admin.describe_task(id).await?;
+        if found.ended_at.is_some() {
             output.progress("");
             show(&found, output);
-            return Ok(if found.state == "done" { Exit::Ok.into() } else { Exit::Error.into() });
+            return Ok(if found.state == TaskState::Done { Exit::Ok.into() } else { Exit::Error.into() });
         }
         if global.time_left().is_some_and(|left| left < 2 * POLL) {
             output.progress("");
-            let waits = if found.waits_for.is_empty() { "its next step".to_owned() } else { found.waits_for };
+            let waits = found.waits_for.as_deref().unwrap_or("its next step");
             return Err(CliError::error(format!(
                 "task {task} is still {} and waits for {waits}; it continues, see `quorate task show {task}`",
                 found.state
@@ -95,28 +102,23 @@ pub async fn wait(admin: &Admin, task: u64, global: &GlobalArgs, output: &Output
     }
 }
 
-fn is_replacement(t: &TaskDescription) -> bool {
-    t.kind == "replace_replica"
-}
-
 fn movement(t: &TaskDescription) -> String {
-    if !is_replacement(t) {
-        if t.kind == "rebalance" { "rebalance" } else { "remove" }.to_owned()
-    } else if t.from_node == t.to_node {
-        format!("{} in place", t.to_node)
-    } else {
-        format!("{} -> {}", t.from_node, t.to_node)
+    match t.kind {
+        TaskKind::ReplaceReplica if t.from_node == t.to_node => format!("{} in place", t.to_node),
+        TaskKind::ReplaceReplica => format!("{} -> {}", t.from_node, t.to_node),
+        TaskKind::RemoveNodes => "remove".to_owned(),
+        kind => kind.to_string(),
     }
 }
 
 fn state(t: &TaskDescription) -> String {
-    match (t.state.as_str(), t.leader_index) {
-        ("learning", _) if t.snapshot_bytes > 0 => {
+    match (t.state, t.leader_index) {
+        (TaskState::Learning, _) if t.snapshot_bytes > 0 => {
             format!("copied {} MiB", t.snapshot_bytes.div_ceil(1 << 20))
         }
-        ("learning", goal) if goal > 0 => format!("copied {}/{goal}", t.replica_index),
-        ("running", _) => format!("moved {}/{}", t.moves_done, t.moves_planned),
-        _ => t.state.clone(),
+        (TaskState::Learning, goal) if goal > 0 => format!("copied {}/{goal}", t.replica_index),
+        (TaskState::Running, _) => format!("moved {}/{}", t.moves_done, t.moves_planned),
+        _ => t.state.to_string(),
     }
 }
 
@@ -127,31 +129,31 @@ pub fn show(t: &TaskDescription, output: &Output) {
         output.json(&value);
         return;
     }
-    output.line(&format!("task {}: {}, {}, {}", t.id, t.subject, movement(t), state(t)));
+    output.line(&format!("task {}: {}, {}, {}", t.id.get(), t.subject, movement(t), state(t)));
     output.line(&format!("  reason     {}", t.reason));
-    if is_replacement(t) {
+    if t.kind == TaskKind::ReplaceReplica {
         output.line(&format!("  replicas   {} replaces {}", t.add_replica, t.remove_replica));
     } else {
         output.line(&format!("  replicas   {} moved, {} planned", t.moves_done, t.moves_planned));
     }
-    output.line(&format!("  started    {}", format_timestamp(t.started_at_us)));
-    if t.ended_at_us != 0 {
-        output.line(&format!("  ended      {}", format_timestamp(t.ended_at_us)));
+    output.line(&format!("  started    {}", format_timestamp(t.started_at.0)));
+    if let Some(at) = t.ended_at {
+        output.line(&format!("  ended      {}", format_timestamp(at.0)));
     }
-    if !t.waits_for.is_empty() {
-        output.line(&format!("  waits for  {}", t.waits_for));
+    if let Some(what) = &t.waits_for {
+        output.line(&format!("  waits for  {what}"));
     }
-    if !t.cancel_reason.is_empty() {
-        output.line(&format!("  cancelled  {}", t.cancel_reason));
+    if let Some(why) = &t.cancel_reason {
+        output.line(&format!("  cancelled  {why}"));
     }
 }
 
 pub fn to_json(t: &TaskDescription) -> Value {
     json!({
-        "task": t.id,
-        "kind": t.kind,
+        "task": t.id.get(),
+        "kind": t.kind.as_str(),
         "subject": t.subject,
-        "state": t.state,
+        "state": t.state.as_str(),
         "reason": t.reason,
         "from_node": t.from_node,
         "to_node": t.to_node,
@@ -160,12 +162,12 @@ pub fn to_json(t: &TaskDescription) -> Value {
         "replica_index": t.replica_index,
         "leader_index": t.leader_index,
         "snapshot_bytes": t.snapshot_bytes,
-        "parent": (t.parent != 0).then_some(t.parent),
+        "parent": t.parent.map(TaskId::get),
         "moves_done": t.moves_done,
         "moves_planned": t.moves_planned,
-        "waits_for": t.waits_for,
-        "cancel_reason": t.cancel_reason,
-        "started_at_us": t.started_at_us,
-        "ended_at_us": t.ended_at_us,
+        "waits_for": t.waits_for.as_deref().unwrap_or_default(),
+        "cancel_reason": t.cancel_reason.as_deref().unwrap_or_default(),
+        "started_at_us": t.started_at.0,
+        "ended_at_us": t.ended_at.map_or(0, |at| at.0),
     })
 }

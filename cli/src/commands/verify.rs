@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_chaos::verify::{verify, verify_remote, Comparison, Difference, ReplicaResult, ScanProgress};
-use quorate_proto::v1::PartitionDescription;
+use quorate_client::admin::PartitionDescription;
 use quorate_server::{check, CheckedDir, CheckedPartition};
 use serde_json::{json, Value};
 
 use crate::commands::partition::topic_or_partition;
 use crate::commands::topic::tiering::uses_object_store;
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::{admin_of, client};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{plural, Output};
@@ -57,10 +57,10 @@ pub struct VerifyArgs {
 
 pub async fn online(args: VerifyArgs, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     let client = client(global).await?;
-    let topics = with_timeout(global, "verify", async { Ok(client.admin().list_topics().await?.topics) }).await?;
+    let topics = admin_of(&client, global).list_topics().await?.topics;
     let tiered: Vec<String> =
         topics.iter().filter(|topic| uses_object_store(topic)).map(|topic| topic.name.clone()).collect();
-    let all: Vec<PartitionDescription> = topics.into_iter().flat_map(|topic| topic.partition).collect();
+    let all: Vec<PartitionDescription> = topics.into_iter().flat_map(|topic| topic.partitions).collect();
     let mut chosen = select_partitions(all, &args.targets)?;
     if args.remote {
         chosen.retain(|partition| tiered.contains(&partition.topic));
@@ -73,7 +73,7 @@ pub async fn online(args: VerifyArgs, global: &GlobalArgs, output: &Output) -> R
     let work = async {
         let mut comparisons = Vec::with_capacity(chosen.len());
         for (n, partition) in chosen.iter().enumerate() {
-            let name = format!("{}/{} ({} of {})", partition.topic, partition.partition, n + 1, chosen.len());
+            let name = format!("{}/{} ({} of {})", partition.topic, partition.partition.get(), n + 1, chosen.len());
             let one = async {
                 match args.remote {
                     true => verify_remote(&client, partition, args.rate << 20, &progress).await,
@@ -127,7 +127,7 @@ fn select_partitions(all: Vec<PartitionDescription>, named: &[String]) -> Result
         let full = |topic: &str| if topic.contains('/') { topic.to_owned() } else { format!("default/{topic}") };
         let (topic, number) = topic_or_partition(name, |topic| all.iter().any(|p| full(&p.topic) == full(topic)))?;
         let is_named =
-            |p: &&PartitionDescription| full(&p.topic) == full(&topic) && number.is_none_or(|n| p.partition == n);
+            |p: &&PartitionDescription| full(&p.topic) == full(&topic) && number.is_none_or(|n| p.partition.get() == n);
         let before = chosen.len();
         chosen.extend(all.iter().filter(is_named).cloned());
         if chosen.len() == before {
@@ -359,12 +359,15 @@ fn hex(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_client::{filled, PartitionNo};
+
     use super::*;
 
     #[test]
     fn a_topic_selects_all_its_partitions_and_unknown_names_are_refused() {
-        let partition =
-            |topic: &str, partition| PartitionDescription { topic: topic.into(), partition, ..Default::default() };
+        let partition = |topic: &str, partition| {
+            filled!(PartitionDescription { topic: topic.into(), partition: PartitionNo(partition) })
+        };
         let all = vec![partition("default/a", 0), partition("default/a", 1), partition("bank/a", 0)];
         let chosen = |named: &[&str]| {
             let named: Vec<String> = named.iter().map(|name| (*name).to_owned()).collect();
@@ -372,7 +375,7 @@ mod tests {
                 select_partitions(all.clone(), &named)
                     .ok()?
                     .iter()
-                    .map(|p| format!("{}/{}", p.topic, p.partition))
+                    .map(|p| format!("{}/{}", p.topic, p.partition.get()))
                     .collect::<Vec<_>>(),
             )
         };

@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::Args;
+use quorate_client::admin::{ExplainReport, Explanation, FailoverCause, Remark};
 use quorate_client::{PartitionNo, Reason};
 use quorate_proto::time::human_duration;
-use quorate_proto::v1::{ExplainResponse, Explanation, Remark};
 use serde_json::{json, Value};
 
 use crate::commands::partition::topic_or_partition;
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::{admin_of, client};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{plural, Output};
@@ -45,9 +44,13 @@ pub async fn run(args: WhyArgs, global: &GlobalArgs, output: &Output) -> Result<
     };
     let exists = |topic: &str| client.partition_count(topic).is_some();
     let (topic, number) = args.partition.map(|text| topic_or_partition(&text, exists)).transpose()?.unzip();
-    let (admin, number) = (client.admin(), number.flatten());
-    let call = async { Ok(admin.explain(topic.as_deref(), number.map(PartitionNo)).await?) };
-    let answer = with_timeout(global, "why", call).await?;
+    let number = number.flatten();
+    let admin = admin_of(&client, global);
+    let answer = match (&topic, number) {
+        (Some(topic), Some(number)) => admin.explain_partition(topic, PartitionNo(number)).await?,
+        (Some(topic), None) => admin.explain_topic(topic).await?,
+        (None, _) => admin.explain_cluster().await?,
+    };
     if output.json {
         output.json(&to_json(&answer));
     } else {
@@ -56,39 +59,35 @@ pub async fn run(args: WhyArgs, global: &GlobalArgs, output: &Output) -> Result<
     Ok(if all_is_served(&answer) { Exit::Ok } else { Exit::Unhealthy }.into())
 }
 
-pub fn all_is_served(answer: &ExplainResponse) -> bool {
+pub fn all_is_served(answer: &ExplainReport) -> bool {
     answer.serving == answer.partitions && !answer.directory_lost && !is_uninformed(answer)
 }
 
 /// Only the observer leader can state that there are no partitions. Another observer may have just started.
-fn is_uninformed(answer: &ExplainResponse) -> bool {
+fn is_uninformed(answer: &ExplainReport) -> bool {
     answer.partitions == 0 && !answer.authoritative
 }
 
-fn optional(text: &str) -> Option<&str> {
-    (!text.is_empty()).then_some(text)
-}
-
 fn remark_json(remark: &Remark) -> Value {
-    json!({ "text": remark.text, "runbook": optional(&remark.runbook) })
+    json!({ "text": remark.text, "runbook": remark.runbook })
 }
 
-pub fn to_json(answer: &ExplainResponse) -> Value {
+pub fn to_json(answer: &ExplainReport) -> Value {
     let one = |e: &Explanation| {
         let remarks: Vec<Value> = e.remarks.iter().map(remark_json).collect();
         json!({
             "topic": e.topic,
-            "partition": e.partition,
-            "state": e.state,
-            "cause": optional(&e.cause),
+            "partition": e.partition.get(),
+            "state": e.state.as_str(),
+            "cause": e.cause.map(FailoverCause::as_str),
             "serving": e.serving,
-            "leader": optional(&e.leader),
-            "since_ms": (e.since_ms >= 0).then_some(e.since_ms),
+            "leader": e.leader,
+            "since_ms": e.since.map(|since| since.as_millis() as u64),
             "summary": e.summary,
             "waits_for": e.waits_for,
             "next": e.next,
             "action": e.action,
-            "runbook": optional(&e.runbook),
+            "runbook": e.runbook,
             "remarks": remarks,
         })
     };
@@ -103,11 +102,11 @@ pub fn to_json(answer: &ExplainResponse) -> Value {
         "observers_have_majority": answer.observers_have_majority,
         "directory_lost": answer.directory_lost,
         "directory_version": answer.directory_version,
-        "as_of_us": answer.as_of_us,
+        "as_of_us": answer.as_of.0,
     })
 }
 
-fn show(answer: &ExplainResponse, one: bool, output: &Output) {
+fn show(answer: &ExplainReport, one: bool, output: &Output) {
     if one {
         answer.explanations.iter().for_each(|explanation| show_one(explanation, output));
     } else {
@@ -121,11 +120,11 @@ fn show(answer: &ExplainResponse, one: bool, output: &Output) {
     } else {
         format!("from {} alone (no majority)", answer.observer)
     };
-    output.line(&format!("as of {}, {source}", format_timestamp(answer.as_of_us)));
+    output.line(&format!("as of {}, {source}", format_timestamp(answer.as_of.0)));
 }
 
 /// Groups the partitions by state and explanation, and prints each explanation once.
-fn show_all(answer: &ExplainResponse, output: &Output) {
+fn show_all(answer: &ExplainReport, output: &Output) {
     if answer.directory_lost {
         output.line("Nothing is served: the observers lost their directory.");
         return;
@@ -143,9 +142,9 @@ fn show_all(answer: &ExplainResponse, output: &Output) {
         (false, _) if all - serving == 1 => format!("1 of {} is not served.", plural(all, "partition")),
         (false, _) => format!("{} of {all} partitions are not served.", all - serving),
     });
-    let mut groups: BTreeMap<(bool, &str, &str), Vec<&Explanation>> = BTreeMap::new();
+    let mut groups: BTreeMap<(bool, &str, Option<&str>), Vec<&Explanation>> = BTreeMap::new();
     for explanation in &answer.explanations {
-        let key = (explanation.serving, explanation.state.as_str(), explanation.cause.as_str());
+        let key = (explanation.serving, explanation.state.as_str(), explanation.cause.map(FailoverCause::as_str));
         groups.entry(key).or_default().push(explanation);
     }
     for group in groups.values() {
@@ -168,15 +167,14 @@ fn show_all(answer: &ExplainResponse, output: &Output) {
 }
 
 fn print_remark(remark: &Remark, output: &Output) {
-    let page = if remark.runbook.is_empty() { String::new() } else { format!(" ({})", remark.runbook) };
+    let page = remark.runbook.as_ref().map(|page| format!(" ({page})")).unwrap_or_default();
     output.paragraph("also", &format!("{}{page}", remark.text));
 }
 
 fn header(e: &Explanation, output: &Output) {
-    let cause = if e.cause.is_empty() { String::new() } else { format!(" ({})", e.cause.replace('_', " ")) };
-    let since = u64::try_from(e.since_ms)
-        .map_or_else(|_| String::new(), |ms| format!(", for {}", human_duration(Duration::from_millis(ms))));
-    output.line(&format!("{}/{}: {}{cause}{since}", e.topic, e.partition, e.state.replace('_', " ")));
+    let cause = e.cause.map(|cause| format!(" ({})", cause.as_str().replace('_', " "))).unwrap_or_default();
+    let since = e.since.map(|since| format!(", for {}", human_duration(since))).unwrap_or_default();
+    output.line(&format!("{}/{}: {}{cause}{since}", e.topic, e.partition.get(), e.state.as_str().replace('_', " ")));
 }
 
 fn show_one(e: &Explanation, output: &Output) {
@@ -185,20 +183,22 @@ fn show_one(e: &Explanation, output: &Output) {
     output.paragraph("waits", &e.waits_for);
     output.paragraph("next", &e.next);
     output.paragraph("do", &e.action);
-    if !e.runbook.is_empty() {
-        output.paragraph("runbook", &e.runbook);
+    if let Some(page) = &e.runbook {
+        output.paragraph("runbook", page);
     }
     e.remarks.iter().for_each(|remark| print_remark(remark, output));
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_client::filled;
+
     use super::*;
 
     #[test]
     fn only_the_observer_leader_is_trusted_to_report_no_partitions() {
         for authoritative in [false, true] {
-            assert_eq!(all_is_served(&ExplainResponse { authoritative, ..ExplainResponse::default() }), authoritative);
+            assert_eq!(all_is_served(&filled!(ExplainReport { authoritative })), authoritative);
         }
     }
 }

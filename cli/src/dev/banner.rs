@@ -4,6 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_chaos::cluster::layout::{PortLayout, NODES};
+use quorate_client::admin::{NodeRole, NodeStatus};
+use quorate_client::PartitionNo;
 use serde_json::json;
 
 use super::ready::{ClusterState, PARTITIONS, TOPIC};
@@ -49,15 +51,20 @@ fn diagram(setup: &Setup, state: &ClusterState, elapsed: Duration) -> Vec<String
     };
     let row = |cell: &dyn Fn(u64) -> String| row_from(1, cell);
     let observer_state = |id: u64| {
-        let found = state.nodes.iter().find(|n| n.role == "observer" && n.id == id);
-        let leads = found.is_some_and(|n| n.state == "leader");
+        let found = state.nodes.iter().find(|n| n.role == NodeRole::Observer && n.id.get() == id);
+        let leads = found.is_some_and(|n| n.state == NodeStatus::Leader);
         format!("{}{}", ports.observer(id), if leads { " *" } else { "" })
     };
-    let data_nodes = || state.nodes.iter().filter(|node| node.role == "server");
+    let data_nodes = || state.nodes.iter().filter(|node| node.role == NodeRole::Server);
     let led = |id: u64| {
-        let led: Vec<String> =
-            state.topic.partition.iter().filter(|p| p.leader_node == id).map(|p| p.partition.to_string()).collect();
-        if !data_nodes().any(|node| node.id == id) {
+        let led: Vec<String> = state
+            .topic
+            .partitions
+            .iter()
+            .filter(|p| p.leader_id() == id)
+            .map(|p| p.partition.get().to_string())
+            .collect();
+        if !data_nodes().any(|node| node.id.get() == id) {
             "removed".to_owned()
         } else if led.is_empty() {
             "leads nothing".to_owned()
@@ -130,7 +137,7 @@ fn commands(program: &str, setup: &Setup, state: &ClusterState) -> Vec<String> {
     lines.push(format!("  {program} slo"));
     lines.push(format!("  {program} node list"));
     lines.push("  # hand off leadership without failing any request".to_owned());
-    let leads = state.topic.partition.iter().find(|p| p.partition == 0).map(|p| p.leader_node);
+    let leads = state.topic.partitions.iter().find(|p| p.partition == PartitionNo::ZERO).map(|p| p.leader_id());
     let other = (1..=NODES).rev().find(|id| Some(*id) != leads).unwrap_or(NODES);
     lines.push(format!("  {program} leader handoff {TOPIC}/0 --to node-{other}"));
     lines.push(String::new());
@@ -154,7 +161,8 @@ fn kcat(setup: &Setup) -> Vec<String> {
 
 /// The node name, process ID and partition number of one leader.
 fn leader(state: &ClusterState) -> Option<(&str, u32, u32)> {
-    let partition = state.topic.partition.iter().min_by_key(|p| p.partition)?;
-    let node = state.nodes.iter().find(|n| n.role == "server" && n.id == partition.leader_node && n.pid != 0)?;
-    Some((&node.name, node.pid, partition.partition))
+    let partition = state.topic.partitions.iter().min_by_key(|p| p.partition)?;
+    let node =
+        state.nodes.iter().find(|n| n.role == NodeRole::Server && Some(n.id) == partition.leader_node && n.pid != 0)?;
+    Some((&node.name, node.pid, partition.partition.get()))
 }

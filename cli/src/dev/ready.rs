@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
+use quorate_client::admin::{NodeDescription, NodeHealth, NodeRole, TopicDescription, TopicSpec};
 use quorate_client::{Client, Reason, Refusal};
-use quorate_proto::v1::{NodeDescription, TopicDescription};
 
 use super::setup::Setup;
 use super::START_TIMEOUT;
@@ -35,7 +35,11 @@ pub async fn wait(setup: &Setup, expected_nodes: &Cell<u64>, output: &Output) ->
     let nodes = loop {
         match admin.list_nodes().await {
             Ok(list) => {
-                let up = list.nodes.iter().filter(|node| node.role == "server" && node.health == "up").count() as u64;
+                let up = list
+                    .nodes
+                    .iter()
+                    .filter(|node| node.role == NodeRole::Server && node.health == NodeHealth::Up)
+                    .count() as u64;
                 progress.update(&format!("{up} of {} data nodes are up", expected_nodes.get()));
                 if up >= expected_nodes.get() {
                     break list.nodes;
@@ -47,7 +51,7 @@ pub async fn wait(setup: &Setup, expected_nodes: &Cell<u64>, output: &Output) ->
     };
     progress.update(&format!("creating topic {TOPIC}"));
     loop {
-        match admin.create_topic(TOPIC, PARTITIONS).await {
+        match admin.create_topic(TopicSpec::new(TOPIC).partitions(PARTITIONS)).await {
             Ok(_) => break,
             Err(refusal) if refusal.reason == Reason::AlreadyExists => break,
             Err(refusal) => ignore_transient(refusal)?,
@@ -57,7 +61,7 @@ pub async fn wait(setup: &Setup, expected_nodes: &Cell<u64>, output: &Output) ->
     let topic = loop {
         match admin.describe_topic(TOPIC).await {
             Ok(topic) => {
-                let led = topic.partition.iter().filter(|p| p.leader_node != 0).count();
+                let led = topic.partitions.iter().filter(|p| p.leader_node.is_some()).count();
                 progress.update(&format!("{led} of {PARTITIONS} partitions have a leader"));
                 if led == PARTITIONS as usize {
                     break topic;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_client::Profile;
+use quorate_client::{filled, Profile};
 use quorate_proto::ids::ClusterId;
 use quorate_tls::issue::{write_private, write_public, Authority};
 use quorate_tls::{CertificateInfo, Identity};
@@ -98,13 +98,12 @@ impl CaFolder {
 
     /// Writes a profile that uses the certificate in `folder`, and returns its path.
     pub fn write_profile(&self, folder: &Path) -> Result<PathBuf, CliError> {
-        let profile = Profile {
+        let profile = filled!(Profile {
             observers: self.observers.clone(),
             ca_file: Some(CA_CERT.into()),
             cert_file: Some(CERT.into()),
-            key_file: Some(KEY.into()),
-            ..Profile::default()
-        };
+            key_file: Some(KEY.into())
+        });
         let path = folder.join(PROFILE);
         write_private(&path, profile.to_toml().as_bytes())?;
         Ok(path)

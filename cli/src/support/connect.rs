@@ -1,10 +1,10 @@
 //! Connects a command to the cluster, and applies `--timeout`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_chaos::cluster::layout::PortLayout;
 use quorate_chaos::cluster::ClusterAccess;
-use quorate_client::{Admin, Client, ClientBuilder, Profile, Refusal, SecurityConfig};
+use quorate_client::{filled, Admin, Client, ClientBuilder, Profile, Refusal, SecurityConfig};
 
 use crate::support::error::{print_stderr, CliError};
 use crate::support::options::GlobalArgs;
@@ -29,7 +29,7 @@ pub fn security(global: &GlobalArgs) -> Result<SecurityConfig, CliError> {
 
 /// The cluster and the credentials, for drills and benchmarks.
 pub fn access(global: &GlobalArgs) -> Result<ClusterAccess, CliError> {
-    let profile = Profile { observers: observers(global), ..global.connection.settings(&global.observers)? };
+    let profile = filled!(Profile { observers: observers(global), ..global.connection.settings(&global.observers)? });
     let login = global.connection.login(&global.observers)?;
     Ok(ClusterAccess { profile, secret: login.secret(), security: login.security.clone() })
 }
@@ -70,39 +70,29 @@ async fn connect(builder: ClientBuilder, global: &GlobalArgs) -> Result<Client, 
     Ok(connecting.await?)
 }
 
-/// Runs an admin call within the remainder of `--timeout`, or within 15 s without it. A call that times out may still
-/// take effect.
-pub async fn with_timeout<T>(
-    global: &GlobalArgs,
-    what: &str,
-    call: impl std::future::Future<Output = Result<T, CliError>>,
-) -> Result<T, CliError> {
-    let limit = global.timeout.unwrap_or(Duration::from_secs(15));
-    match tokio::time::timeout(global.time_left().unwrap_or(limit), call).await {
-        Ok(result) => result,
-        Err(_) => Err(CliError::deadline(format!("{what}: no answer within {limit:?}; it may have been applied"))
-            .with_unknown_outcome()),
+/// Connects for administration calls, which all end by `--timeout`.
+pub async fn admin(global: &GlobalArgs) -> Result<Admin, CliError> {
+    Ok(admin_of(&client(global).await?, global))
+}
+
+/// Like [`admin`], on an existing connection.
+pub fn admin_of(client: &Client, global: &GlobalArgs) -> Admin {
+    match global.time_left().and_then(|left| Instant::now().checked_add(left)) {
+        Some(deadline) => client.admin().deadline(deadline),
+        None => client.admin(),
     }
 }
 
-/// Connects for a command that makes several admin calls. Each gets a third of `--timeout`, so that the command can
-/// still report a partition that does not respond.
-pub async fn admin(global: &GlobalArgs) -> Result<Admin, CliError> {
-    let admin = client(global).await?.admin();
-    Ok(match global.time_left() {
-        Some(left) => admin.timeout(left / 3),
-        None => admin,
-    })
-}
-
-/// Like [`with_timeout`], for work whose steps have their own timeouts. Without `--timeout`, it has no overall limit.
+/// Ends other work by `--timeout`. Without that flag, the SDK's own timeouts bound it.
 pub async fn within_timeout<T>(
     global: &GlobalArgs,
     what: &str,
     work: impl std::future::Future<Output = Result<T, Refusal>>,
 ) -> Result<T, CliError> {
-    match global.timeout {
-        Some(_) => with_timeout(global, what, async { Ok(work.await?) }).await,
-        None => Ok(work.await?),
-    }
+    let Some((limit, left)) = global.timeout.zip(global.time_left()) else { return Ok(work.await?) };
+    let late = |_| {
+        CliError::deadline(format!("{what}: no answer within {limit:?}; it may have been applied"))
+            .with_unknown_outcome()
+    };
+    Ok(tokio::time::timeout(left, work).await.map_err(late)??)
 }

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use clap::Args;
 use quorate_chaos::cluster::Secret;
-use quorate_client::{Credentials, Profile, SecurityConfig};
+use quorate_client::{filled, Credentials, Profile, SecurityConfig};
 
 use super::error::CliError;
 use super::password::Password;
@@ -94,7 +94,7 @@ impl ConnectionArgs {
         if is_other_user || self.cert_file.is_some() || self.token_file.is_some() {
             profile = without_identity(profile);
         }
-        Profile {
+        filled!(Profile {
             observers: if observers.is_empty() { profile.observers } else { observers.to_vec() },
             ca_file: self.ca_file.clone().or(profile.ca_file),
             cert_file: self.cert_file.clone().or(profile.cert_file),
@@ -102,7 +102,7 @@ impl ConnectionArgs {
             user: self.user.clone().or(profile.user),
             password_file: self.password_file.clone().or(profile.password_file),
             token_file: self.token_file.clone().or(profile.token_file),
-        }
+        })
     }
 
     /// Loads the certificates and the secret. It may prompt for a password.
@@ -137,7 +137,7 @@ impl ConnectionArgs {
 }
 
 fn without_identity(profile: Profile) -> Profile {
-    Profile { observers: profile.observers, ca_file: profile.ca_file, ..Profile::default() }
+    filled!(Profile { observers: profile.observers, ca_file: profile.ca_file })
 }
 
 #[cfg(test)]
@@ -146,14 +146,14 @@ mod tests {
 
     #[test]
     fn an_identity_in_the_flags_replaces_that_of_the_profile() {
-        let cluster = Profile { observers: vec!["a:1".into()], ca_file: Some("ca".into()), ..Profile::default() };
-        let alice = Profile { user: Some("alice".into()), password_file: Some("p".into()), ..cluster.clone() };
+        let cluster = filled!(Profile { observers: vec!["a:1".into()], ca_file: Some("ca".into()) });
+        let alice = filled!(Profile { user: Some("alice".into()), password_file: Some("p".into()), ..cluster.clone() });
         let apply = |flags: ConnectionArgs| flags.apply_to(alice.clone(), &[]);
         let user = |name: &str| ConnectionArgs { user: Some(name.into()), ..ConnectionArgs::default() };
         assert_eq!(apply(user("alice")), alice);
-        assert_eq!(apply(user("bob")), Profile { user: Some("bob".into()), ..cluster.clone() });
+        assert_eq!(apply(user("bob")), filled!(Profile { user: Some("bob".into()), ..cluster.clone() }));
         let (cert_file, key_file) = (Some(PathBuf::from("c")), Some(PathBuf::from("k")));
         let flags = ConnectionArgs { cert_file: cert_file.clone(), key_file: key_file.clone(), ..Default::default() };
-        assert_eq!(apply(flags), Profile { cert_file, key_file, ..cluster });
+        assert_eq!(apply(flags), filled!(Profile { cert_file, key_file, ..cluster }));
     }
 }

@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
 use quorate_bucket::BucketError;
-use quorate_client::{ConnectError, ConnectErrorKind, ProfileError, Reason, Refusal, SendError};
+use quorate_client::{ConnectError, ConnectErrorKind, ProfileError, Reason, Refusal};
 use serde_json::json;
 
 use crate::support::output::{record_write_result, wrap_line, Output};
@@ -66,17 +66,17 @@ impl CliError {
 
     /// Exit code 2: the arguments are wrong.
     pub fn usage(message: impl Into<String>) -> Self {
-        Self { exit: Exit::Usage, reason: Reason::InvalidArgument.as_str_name(), ..Self::error(message) }
+        Self { exit: Exit::Usage, reason: Reason::InvalidArgument.as_str(), ..Self::error(message) }
     }
 
     /// The command timed out.
     pub fn deadline(message: impl Into<String>) -> Self {
-        Self { reason: Reason::Deadline.as_str_name(), retryable: true, ..Self::error(message) }
+        Self { reason: Reason::Deadline.as_str(), retryable: true, ..Self::error(message) }
     }
 
     /// The plan token does not belong to this change, or has expired.
     pub fn plan_stale(message: impl Into<String>) -> Self {
-        Self { reason: Reason::PlanStale.as_str_name(), ..Self::error(message) }
+        Self { reason: Reason::PlanStale.as_str(), ..Self::error(message) }
     }
 
     /// Marks the operation as possibly applied.
@@ -86,7 +86,7 @@ impl CliError {
 
     /// Whether the error has this reason.
     pub fn has_reason(&self, reason: Reason) -> bool {
-        self.reason == reason.as_str_name()
+        self.reason == reason.as_str()
     }
 
     /// Whether the same command may succeed later.
@@ -131,13 +131,12 @@ impl CliError {
 
 impl From<Refusal> for CliError {
     fn from(refusal: Refusal) -> Self {
-        let send = SendError::refused(refusal.clone());
         let exit = if refusal.reason == Reason::InvalidArgument { Exit::Usage } else { Exit::Error };
         Self {
             exit,
-            reason: refusal.reason.as_str_name(),
+            reason: refusal.reason.as_str(),
             message: refusal.to_string(),
-            retryable: send.is_retriable() || refusal.maybe_applied,
+            retryable: refusal.is_retriable(),
             maybe_applied: refusal.maybe_applied,
             leader: refusal.leader.map(|node| node.to_string()),
         }
@@ -157,11 +156,9 @@ impl From<ConnectError> for CliError {
             ConnectErrorKind::Tls => {
                 ("a secure cluster needs --profile or --ca-file; `quorate profile show` prints the settings", false)
             }
-            ConnectErrorKind::Unreachable => {
-                ("is the cluster running? start one with `quorate dev`, or name its observers with --observers", true)
-            }
+            _ => ("is the cluster running? start one with `quorate dev`, or name its observers with --observers", true),
         };
-        Self { reason: Reason::Unreachable.as_str_name(), retryable, ..Self::error(format!("{error}\n{help}")) }
+        Self { reason: Reason::Unreachable.as_str(), retryable, ..Self::error(format!("{error}\n{help}")) }
     }
 }
 
@@ -172,7 +169,7 @@ impl From<BucketError> for CliError {
             BucketError::Unavailable(_) => (Reason::ObjectStoreUnavailable, true),
             BucketError::Missing(_) | BucketError::Corrupt(..) => (Reason::Corrupt, false),
         };
-        Self { reason: reason.as_str_name(), retryable, ..Self::error(error.to_string()) }
+        Self { reason: reason.as_str(), retryable, ..Self::error(error.to_string()) }
     }
 }
 
@@ -203,7 +200,7 @@ pub fn report_clap_error(error: &clap::Error) -> ExitCode {
         output.json(&json!({
             "schema": "quorate.error.v1",
             "error": {
-                "reason": Reason::InvalidArgument.as_str_name(),
+                "reason": Reason::InvalidArgument.as_str(),
                 "message": error.to_string(),
                 "retryable": false,
                 "maybe_applied": false,

@@ -99,13 +99,15 @@ fn write_private(path: &Path, text: &str) -> Result<(), CliError> {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
+    use quorate_client::filled;
+
     use super::*;
 
     #[test]
     fn a_profile_is_private_and_stops_being_current_when_it_is_deleted() {
         let folder = tempfile::tempdir().unwrap();
         let store = ProfileStore { root: folder.path().join("quorate") };
-        let profile = Profile { observers: vec!["a:1".into()], ..Profile::default() };
+        let profile = filled!(Profile { observers: vec!["a:1".into()] });
         assert!(store.set_current(Some("prod")).is_err());
         store.write("prod", &profile).unwrap();
         store.set_current(Some("prod")).unwrap();

@@ -47,8 +47,8 @@ async fn fixture() -> Fixture {
     let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
     let view = ClusterView::new(&client);
     let partition = view.wait_healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
-    let leader = partition.leader_node;
-    let follower = partition.replicas.iter().find(|r| r.node != leader).expect("three replicas").node;
+    let leader = partition.leader_id();
+    let follower = partition.replicas.iter().find(|r| r.node.get() != leader).expect("three replicas").node.get();
     let leader_pid = view.pid("server", leader).await.unwrap_or_else(|e| panic!("{e}"));
     let ports = cluster.ports();
     Fixture { client, leader, leader_at: ports.node(leader), follower_at: ports.node(follower), leader_pid }

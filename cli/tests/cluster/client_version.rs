@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_client::admin::TopicSpec;
 use quorate_client::{Client, ConnectErrorKind, Reason, Record, Refusal, StartAt};
 
 use crate::common::{cluster, order_file, quorate, runtime, until};
@@ -40,7 +41,7 @@ fn older_applications_are_refused_and_the_operators_tools_keep_working() {
     let (mut cluster, runtime) = (cluster(), runtime());
     let (producer, mut consumer, mut member) = runtime.block_on(async {
         let client = cluster.client().await.expect("there is no minimum yet");
-        client.admin().create_topic("versions", 1).await.expect("a new topic");
+        client.admin().create_topic(TopicSpec::new("versions")).await.expect("a new topic");
         (
             client.producer("versions").delivery_timeout(NEVER).build().await.expect("a producer"),
             client.consumer("versions").build().await.expect("a consumer"),

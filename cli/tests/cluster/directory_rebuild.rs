@@ -4,6 +4,7 @@
 use quorate_chaos::audit::{end_offsets, read_back};
 use quorate_chaos::cluster::ClusterView;
 use quorate_chaos::workload::{LoadSpec, OpenLoop};
+use quorate_client::admin::TopicSpec;
 use serde_json::Value;
 
 use crate::common::{self, cluster, quorate, runtime, until};
@@ -25,7 +26,7 @@ fn a_lost_directory_is_rebuilt_from_the_data_nodes() {
     assert_eq!(publish(&cluster).ok().json()["committed"], 1);
     let (load, from) = runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        client.admin().create_topic("load", 1).await.unwrap_or_else(|e| panic!("{e}"));
+        client.admin().create_topic(TopicSpec::new("load")).await.unwrap_or_else(|e| panic!("{e}"));
         ClusterView::new(&client).wait_healthy("load", 0).await.unwrap_or_else(|e| panic!("{e}"));
         let from = end_offsets(&client, "load").await.unwrap_or_else(|e| panic!("{e}"));
         let shape = LoadSpec::one_producer("load", 1, 200);

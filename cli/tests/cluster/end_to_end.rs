@@ -6,6 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_client::admin::ReplicaState;
 
 use crate::common::{cluster, order_file, order_rows, quorate, runtime, split_rows, CommandOutput};
 
@@ -73,7 +74,7 @@ fn all_rows_arrive_once_and_in_order_across_a_failover() {
         let view = ClusterView::new(&client);
         loop {
             let topic = client.admin().describe_topic("orders").await.unwrap_or_else(|e| panic!("{e}"));
-            let published: u64 = topic.partition.iter().map(|p| p.high_watermark).sum();
+            let published: u64 = topic.partitions.iter().map(|p| p.high_watermark.get()).sum();
             if published >= rows as u64 / 3 {
                 break;
             }
@@ -200,8 +201,8 @@ fn a_restarted_node_is_a_follower_again(cluster: &Cluster, node: u64) {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let view = ClusterView::new(&client);
         let description = view.wait_healthy("orders", 0).await.unwrap_or_else(|e| panic!("{e}"));
-        let replica = description.replicas.iter().find(|r| r.node == node).expect("it still hosts its replica");
-        assert_eq!(replica.state, "follower", "its supervisor started it again: {description:?}");
+        let replica = description.replicas.iter().find(|r| r.node.get() == node).expect("it still hosts its replica");
+        assert_eq!(replica.state, ReplicaState::Follower, "its supervisor started it again: {description:?}");
     });
 }
 

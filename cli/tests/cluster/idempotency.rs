@@ -422,7 +422,7 @@ fn an_abandoned_record_halts_its_key(cluster: &Cluster, runtime: &Runtime) -> (C
     runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let view = ClusterView::new(&client);
-        let leader = view.wait_healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}")).leader_node;
+        let leader = view.wait_healthy("keyless", 0).await.unwrap_or_else(|e| panic!("{e}")).leader_id();
         let producer =
             client.producer("keyless").delivery_timeout(Duration::from_secs(5)).build().await.expect("known");
         let publish = async |key: &'static str, value: &'static str| {

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_chaos::cluster::{Cluster, LaunchOptions};
-use quorate_client::{LogTime, Partitioner, Record, Retention, StartAt};
+use quorate_client::admin::{Partitioner, TopicSpec};
+use quorate_client::{LogTime, Record, StartAt};
 
 use crate::common::{binary, cluster, cluster_with_config, pytest, runtime};
 
@@ -82,7 +83,7 @@ fn records_pass_unchanged_between_the_sdk_and_a_kafka_client() {
     let client = runtime.block_on(cluster.client()).unwrap_or_else(|e| panic!("{e}"));
     runtime.block_on(async {
         let admin = client.admin();
-        let created = admin.create_topic_with_partitioner("echo", 1, Retention::default(), Partitioner::Murmur2);
+        let created = admin.create_topic(TopicSpec::new("echo").partitioner(Partitioner::Murmur2));
         created.await.expect("the topic is new");
         let producer = client.producer("echo").build().await.expect("the topic exists");
         let headers = Record::new(&b"\xff\x00"[..]).header("h", "1").null_header("h").header("h", "");

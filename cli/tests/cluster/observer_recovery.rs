@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use quorate_chaos::audit::{end_offsets, read_back};
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::workload::{LoadSpec, OpenLoop};
+use quorate_client::admin::TopicSpec;
 use serde_json::Value;
 
 use crate::common::{cluster, quorate, runtime, until};
@@ -94,7 +95,7 @@ fn damaged(damage: Damage, words: &str) {
     let runtime = runtime();
     let (load, from) = runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        client.admin().create_topic("load", 1).await.unwrap_or_else(|e| panic!("{e}"));
+        client.admin().create_topic(TopicSpec::new("load")).await.unwrap_or_else(|e| panic!("{e}"));
         ClusterView::new(&client).wait_healthy("load", 0).await.unwrap_or_else(|e| panic!("{e}"));
         let from = end_offsets(&client, "load").await.unwrap_or_else(|e| panic!("{e}"));
         let shape = LoadSpec::one_producer("load", 1, 200);

@@ -4,6 +4,7 @@ use quorate_chaos::audit::Ledger;
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::group::{Behaviour, Event, GroupAudit, GroupLoad};
 use quorate_chaos::workload::{LoadSpec, LoadStats, OpenLoop};
+use quorate_client::admin::TopicSpec;
 use quorate_client::Client;
 
 pub const TOPIC: &str = "payments";
@@ -28,7 +29,7 @@ impl GroupTest {
     /// Like [`Self::start`], with `rate` records per second.
     pub async fn start_at_rate(cluster: &Cluster, partitions: u32, members: &[Behaviour], rate: f64) -> Self {
         let client = cluster.client().await.expect("an observer answers");
-        client.admin().create_topic(TOPIC, partitions).await.expect("a new topic");
+        client.admin().create_topic(TopicSpec::new(TOPIC).partitions(partitions)).await.expect("a new topic");
         let view = ClusterView::new(&client);
         for partition in 0..partitions {
             view.leader(TOPIC, partition).await.expect("a leader");

@@ -173,7 +173,7 @@ impl Application {
 /// creation of records.
 async fn fail_over(app: &Application, view: &ClusterView, pause: bool, after: u64) {
     let before = view.wait_healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}"));
-    let leader = before.leader_node;
+    let leader = before.leader_id();
     // Pause the supervisor first, or it reports the paused node.
     let mut host = [
         view.supervisor(leader).await.unwrap_or_else(|e| panic!("{e}")),
@@ -185,7 +185,8 @@ async fn fail_over(app: &Application, view: &ClusterView, pause: bool, after: u6
     eventually("records in flight", async || app.acknowledged() >= due && app.in_flight.load(Relaxed) > 0).await;
     if pause { signal_all(&host, Signal::STOP) } else { signal_all(&host[1..], Signal::KILL) }
         .unwrap_or_else(|e| panic!("{e}"));
-    let moved = async || view.partition(TOPIC, 0).await.is_ok_and(|now| now.term > before.term && now.leader_node > 0);
+    let moved =
+        async || view.partition(TOPIC, 0).await.is_ok_and(|now| now.term > before.term && now.leader_node.is_some());
     eventually("another leader", moved).await;
     if pause {
         host.reverse();

@@ -37,7 +37,7 @@ struct Fixture {
 impl Fixture {
     async fn of(cluster: &Cluster) -> Self {
         let view = ClusterView::new(&cluster.client().await.unwrap_or_else(|e| panic!("{e}")));
-        let leader = view.wait_healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}")).leader_node;
+        let leader = view.wait_healthy(TOPIC, 0).await.unwrap_or_else(|e| panic!("{e}")).leader_id();
         let mut followers = Vec::new();
         for id in (1..=NODES).filter(|id| *id != leader) {
             followers.push(view.pid("server", id).await.unwrap_or_else(|e| panic!("{e}")));

@@ -129,7 +129,7 @@ fn read_index_leaders_serve_without_observers_but_are_not_replaced() {
     let (first, observers) = runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
         let view = ClusterView::new(&client);
-        let leader = view.partition("unleased", 0).await.unwrap_or_else(|e| panic!("{e}")).leader_node;
+        let leader = view.partition("unleased", 0).await.unwrap_or_else(|e| panic!("{e}")).leader_id();
         let mut observers = Vec::new();
         for id in 1..=NODES {
             observers.push(view.pid("observer", id).await.unwrap_or_else(|e| panic!("{e}")));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_chaos::cluster::process::{ProcessId, Signal};
 use quorate_chaos::cluster::Cluster;
 use quorate_chaos::group::{self, Behaviour, EventKind, MemberNo};
+use quorate_client::admin::{NodeHealth, NodeRole, NodeStatus};
 use quorate_proto::groups::SESSION_TIMEOUT;
 
 use crate::common::group::{GroupTest, GROUP};
@@ -55,13 +56,19 @@ fn killing_or_pausing_the_observer_leader_changes_no_grant() {
         let before = grants().await;
         for signal in [Signal::KILL, Signal::STOP] {
             let observers = async || test.view.nodes().await.unwrap_or_default();
-            eventually("all nodes", async || observers().await.iter().filter(|node| node.health == "up").count() == 6)
-                .await;
-            let leader = observers().await.into_iter().find(|node| node.role == "observer" && node.state == "leader");
+            eventually("all nodes", async || {
+                observers().await.iter().filter(|node| node.health == NodeHealth::Up).count() == 6
+            })
+            .await;
+            let leader = observers()
+                .await
+                .into_iter()
+                .find(|node| node.role == NodeRole::Observer && node.state == NodeStatus::Leader);
             let leader = leader.expect("an observer leader");
             ProcessId(leader.pid).signal(signal).unwrap();
-            let replaced =
-                async || observers().await.iter().any(|node| node.state == "leader" && node.pid != leader.pid);
+            let replaced = async || {
+                observers().await.iter().any(|node| node.state == NodeStatus::Leader && node.pid != leader.pid)
+            };
             eventually("a new observer leader", replaced).await;
             // By then the new leader would have removed a member that had not found it.
             let timed_out = group::now() + SESSION_TIMEOUT + Duration::from_millis(500);
@@ -70,7 +77,8 @@ fn killing_or_pausing_the_observer_leader_changes_no_grant() {
             if signal == Signal::STOP {
                 // It wakes up as a leader whose members have all been silent.
                 ProcessId(leader.pid).signal(Signal::CONT).unwrap();
-                eventually("its return", async || observers().await.iter().all(|node| node.health == "up")).await;
+                eventually("its return", async || observers().await.iter().all(|node| node.health == NodeHealth::Up))
+                    .await;
             }
             assert_eq!(grants().await, before, "{signal:?}");
         }

@@ -9,6 +9,7 @@ use quorate_chaos::bench::{failover, FailoverSettings, Fault, Target};
 use quorate_chaos::cluster::fault::Injection;
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::workload::{LoadSpec, OpenLoop};
+use quorate_client::admin::TopicSpec;
 use quorate_client::PartitionNo;
 use quorate_proto::v1;
 use quorate_proto::v1::log_client::LogClient;
@@ -57,7 +58,7 @@ fn a_handoff_survives_a_killed_or_paused_target() {
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 fault.inject(None).expect("our processes");
             };
-            let (handoff, ()) = tokio::join!(admin.handoff("moved", PartitionNo(0), &name, false), inject);
+            let (handoff, ()) = tokio::join!(admin.handoff("moved", PartitionNo(0), &name), inject);
             println!("{fault:?} after {delay_ms} ms: {:?}", handoff.map(|partition| partition.leader));
             wait_for_acks(&load).await;
             fault.undo(None).expect("our processes");
@@ -82,7 +83,7 @@ fn drain_and_sigterm_hand_off_leaders_under_load() {
     let runtime = runtime();
     let (load, from, view) = runtime.block_on(async {
         let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-        client.admin().create_topic("drained", 6).await.unwrap_or_else(|e| panic!("{e}"));
+        client.admin().create_topic(TopicSpec::new("drained").partitions(6)).await.unwrap_or_else(|e| panic!("{e}"));
         let view = ClusterView::new(&client);
         for partition in 0..6 {
             view.wait_healthy("drained", partition).await.unwrap_or_else(|e| panic!("{e}"));
@@ -140,11 +141,12 @@ async fn subscribed(cluster: &Cluster, view: &ClusterView, node: u64) -> tonic::
     let mut led = None;
     for partition in 0..6 {
         let found = view.partition("drained", partition).await.unwrap_or_else(|e| panic!("{e}"));
-        led = led.or((found.leader_node == node).then_some(found));
+        led = led.or((found.leader_id() == node).then_some(found));
     }
     let led = led.expect("it leads one");
-    let partition = v1::Partition { topic: led.topic, partition: led.partition, raft_group_id: led.raft_group_id };
-    let start = v1::FetchRequest { partition: Some(partition), offset: led.high_watermark, ..Default::default() };
+    let partition =
+        v1::Partition { topic: led.topic, partition: led.partition.get(), raft_group_id: led.raft_group_id };
+    let start = v1::FetchRequest { partition: Some(partition), offset: led.high_watermark.get(), ..Default::default() };
     let asks = [Ask::Start(start), Ask::CreditBytes(1 << 30)].map(|kind| v1::SubscribeRequest { kind: Some(kind) });
     let address = tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.ports().node(node)));
     let channel = address.expect("an address").connect().await.unwrap_or_else(|e| panic!("{e}"));

@@ -64,7 +64,7 @@ fn producers_back_off_while_there_is_no_majority_and_resume_afterwards() {
         let leader = view.leader("outage", 0).await.expect("a leader");
         let shape = LoadSpec { producers: PRODUCERS, ..LoadSpec::one_producer("outage", 1, 200) };
         let outage = async {
-            let published = async || view.partition("outage", 0).await.is_ok_and(|now| now.high_watermark > 0);
+            let published = async || view.partition("outage", 0).await.is_ok_and(|now| now.high_watermark.get() > 0);
             eventually("the first records", published).await;
             pause(&view, (1..=NODES).filter(|id| *id != leader), Duration::from_millis(2_500)).await;
         };
@@ -142,13 +142,13 @@ fn a_stuck_partition_does_not_block_others_on_its_node() {
             eventually("a move", async || admin.replace_replica("stuck", PartitionNo(0), &from, &to).await.is_ok())
                 .await;
             let moved =
-                async || view.partition("stuck", 0).await.is_ok_and(|p| p.replicas.iter().all(|r| r.node != old));
+                async || view.partition("stuck", 0).await.is_ok_and(|p| p.replicas.iter().all(|r| r.node.get() != old));
             eventually("the end of the move", moved).await;
         }
         for topic in ["quiet", "stuck"] {
             eventually("the shared leader", async || {
-                view.wait_healthy(topic, 0).await.is_ok_and(|partition| partition.leader_node == leader)
-                    || admin.handoff(topic, PartitionNo(0), &format!("node-{leader}"), true).await.is_ok()
+                view.wait_healthy(topic, 0).await.is_ok_and(|partition| partition.leader_id() == leader)
+                    || admin.pin_leader(topic, PartitionNo(0), &format!("node-{leader}")).await.is_ok()
             })
             .await;
         }

@@ -6,6 +6,7 @@ use quorate_chaos::audit::{end_offsets, read_back, PartitionOffsets};
 use quorate_chaos::cluster::process::ProcessId;
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::workload::{LoadSpec, LoadStats, OpenLoop};
+use quorate_client::admin::TopicSpec;
 use quorate_client::{Client, Reason};
 
 use crate::common::eventually;
@@ -20,7 +21,7 @@ pub async fn client(cluster: &Cluster) -> Client {
 
 /// Creates a topic with one partition unless it exists, and waits until it is healthy. Returns the end of its log.
 pub async fn prepare_topic(client: &Client, topic: &str) -> PartitionOffsets {
-    if let Err(refusal) = client.admin().create_topic(topic, 1).await {
+    if let Err(refusal) = client.admin().create_topic(TopicSpec::new(topic)).await {
         assert_eq!(refusal.reason, Reason::AlreadyExists, "{refusal}");
     }
     ClusterView::new(client).wait_healthy(topic, 0).await.expect("a healthy partition");

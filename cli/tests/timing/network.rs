@@ -3,6 +3,7 @@
 use quorate_chaos::cluster::fault::Injection;
 use quorate_chaos::cluster::network::{self, Cut};
 use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_proto::v1::FailoverPhase;
 
 use crate::common::{binary, eventually, runtime, skip};
 use crate::load::{audit, client, start_load, wait_for_acks, MAX_GAP};
@@ -22,14 +23,15 @@ fn another_leader_takes_over_after(cut: Cut) {
             wait_for_acks(&load).await;
             let client = client(&cluster).await;
             let before = ClusterView::new(&client).wait_healthy(TOPIC, 0).await.expect("a healthy partition");
-            let fault = Injection::Cut(before.leader_node, cut);
+            let fault = Injection::Cut(before.leader_id(), cut);
             fault.inject(Some(&cluster)).expect("the cut");
             eventually("the record of a failover", async || {
-                let records = client.admin().list_failovers(50).await.map(|list| list.failovers).unwrap_or_default();
+                let records =
+                    client.admin().unstable().list_failovers(50).await.map(|list| list.failovers).unwrap_or_default();
                 let ours =
                     records.iter().filter(|record| record.raft_group_id == before.raft_group_id && !record.withdrawn);
-                let mut replaced = ours.filter(|record| record.old_leader_node == before.leader_node);
-                replaced.any(|record| record.phases.iter().any(|phase| phase.name == "elected"))
+                let mut replaced = ours.filter(|record| record.old_leader_node == before.leader_id());
+                replaced.any(|record| record.phases.iter().any(|phase| phase.name() == FailoverPhase::Elected))
             })
             .await;
             wait_for_acks(&load).await;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_chaos::cluster::layout::{FileLayout, NODES};
 use quorate_chaos::cluster::volume::Volume;
 use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_client::admin::FailoverCause;
 use quorate_client::Client;
 
 use crate::common::{binary, can_mount, runtime};
@@ -33,7 +34,7 @@ async fn leaders_and_processes(client: &Client) -> (Vec<(u64, u64)>, Vec<u32>) {
     let mut leaders = Vec::new();
     for (topic, number) in [(TOPIC, 0), ("orders", 0), ("orders", 1), ("orders", 2)] {
         let partition = view.wait_healthy(topic, number).await.expect("a healthy partition");
-        leaders.push((partition.leader_node, partition.term));
+        leaders.push((partition.leader_id(), partition.term));
     }
     (leaders, view.nodes().await.expect("the observers answer").iter().map(|node| node.pid).collect())
 }
@@ -53,7 +54,7 @@ fn flushes_of_200_ms_cause_no_failover() {
     runtime().block_on(async {
         let (load, from) = start_load(&cluster, TOPIC, 1, 100.0).await;
         let client = client(&cluster).await;
-        let failovers = async || client.admin().list_failovers(1_000).await.expect("the observers answer");
+        let failovers = async || client.admin().unstable().list_failovers(1_000).await.expect("the observers answer");
         let (before, since) = (leaders_and_processes(&client).await, failovers().await.as_of_us);
         // Blocking is harmless here: the load runs on the runtime's worker threads.
         let longest_freeze = std::thread::scope(|scope| {
@@ -63,7 +64,7 @@ fn flushes_of_200_ms_cause_no_failover() {
         });
         let after = leaders_and_processes(&client).await;
         let mut recorded = failovers().await.failovers;
-        recorded.retain(|failover| failover.at_us > since && failover.cause != quorate_chaos::measure::slo::HANDOFF);
+        recorded.retain(|failover| failover.at_us > since && failover.cause() != FailoverCause::Handoff);
         let stats = load.stop().await.expect("the load stops");
         // If the underlying disk stalls for a second, leaders are right to step down.
         let stable = after == before && recorded.is_empty();

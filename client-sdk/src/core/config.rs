@@ -11,6 +11,7 @@ use quorate_proto::refusal::{Reason, Refusal};
 /// is sent. A per-record refusal (`KEY_CONFLICT`, `KEY_VOID`, `KEY_TOO_OLD`, `EXPIRED`) arrives when the rest of the
 /// batch is already committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum OnGap {
     /// Fail later records with the same record key, without sending them, until `release_key` is called. Records
     /// without a key are not affected. Above 2²² halted keys, the whole producer halts until `release_all`.

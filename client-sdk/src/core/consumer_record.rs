@@ -10,7 +10,8 @@ use quorate_proto::time::LogTime;
 ///
 /// Its bytes share the buffer of the fetch response, which can be several MiB. To keep a few records for a long time,
 /// copy them with [`detached`](Self::detached).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ConsumerRecord {
     /// The record's partition.
     pub partition: PartitionNo,

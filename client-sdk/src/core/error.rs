@@ -9,29 +9,19 @@ use quorate_proto::ids::{Offset, PartitionNo, ProducerEpoch, ProducerId, Sequenc
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 
-/// Why a record has no receipt. `U` describes a record whose outcome is unknown.
+/// Why a record has no receipt. Applications get a variant that can resolve the record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SendError<U = Unresolved> {
+pub enum SendError {
     /// The cluster or the client refused the record. This is definite: this send will never put it in the log.
     #[error("{0}")]
     Refused(Arc<Refusal>),
     /// The record may be in the log. Either the client abandoned it without a response, or the partition no longer
     /// knows whether an earlier copy was applied.
     #[error("{0}")]
-    Unresolved(Arc<U>),
+    Unresolved(Arc<Unresolved>),
 }
 
 impl SendError {
-    /// Converts the details of an unresolved record. A refusal is returned unchanged.
-    pub fn map<U>(self, convert: impl FnOnce(Arc<Unresolved>) -> U) -> SendError<U> {
-        match self {
-            Self::Refused(refusal) => SendError::Refused(refusal),
-            Self::Unresolved(unresolved) => SendError::Unresolved(Arc::new(convert(unresolved))),
-        }
-    }
-}
-
-impl<U: AsRef<Refusal>> SendError<U> {
     /// Creates a definite error from a refusal.
     #[must_use]
     pub fn refused(refusal: Refusal) -> Self {
@@ -49,7 +39,7 @@ impl<U: AsRef<Refusal>> SendError<U> {
     pub fn refusal(&self) -> &Refusal {
         match self {
             Self::Refused(refusal) => refusal,
-            Self::Unresolved(unresolved) => (**unresolved).as_ref(),
+            Self::Unresolved(unresolved) => &unresolved.refusal,
         }
     }
 
@@ -63,28 +53,6 @@ impl<U: AsRef<Refusal>> SendError<U> {
     #[must_use]
     pub fn maybe_applied(&self) -> bool {
         !self.is_definite()
-    }
-
-    /// Returns true if sending the record again may succeed. If [`Self::maybe_applied`] is also true, a retry is only
-    /// safe with an idempotency key.
-    #[must_use]
-    pub fn is_retriable(&self) -> bool {
-        self.maybe_applied()
-            || matches!(
-                self.reason(),
-                Reason::NotLeader
-                    | Reason::NoLeader
-                    | Reason::Fenced
-                    | Reason::Handoff
-                    | Reason::Busy
-                    | Reason::Degraded
-                    | Reason::ObjectStoreUnavailable
-                    | Reason::Quota
-                    | Reason::StorageFull
-                    | Reason::Deadline
-                    | Reason::Unreachable
-                    | Reason::RefusedUnsafe
-            )
     }
 }
 
@@ -116,12 +84,6 @@ pub struct Unresolved {
     pub min_offset: Option<Offset>,
     /// Whether the producer is named. If so, its next session decides the outcome ([`super::TakeoverResult`]).
     pub named: bool,
-}
-
-impl AsRef<Refusal> for Unresolved {
-    fn as_ref(&self) -> &Refusal {
-        &self.refusal
-    }
 }
 
 impl fmt::Display for Unresolved {

@@ -68,6 +68,7 @@ impl KeyOutcome {
 
     /// Converts a leader's response. An unknown outcome code becomes [`Self::Indeterminate`].
     #[must_use]
+    #[doc(hidden)]
     pub fn from_response(partition: PartitionNo, response: &v1::OutcomeResponse) -> Self {
         match response.outcome() {
             v1::KeyOutcome::Committed => {

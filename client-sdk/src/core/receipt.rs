@@ -8,6 +8,7 @@ use quorate_proto::time::LogTime;
 /// Acknowledges a committed record, like Kafka's `RecordMetadata`. The record is flushed on a majority of the replicas,
 /// and its position in the log is permanent (protocol W1).
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Receipt {
     /// The record's partition.
     pub partition: PartitionNo,
@@ -27,6 +28,7 @@ pub struct Receipt {
 
 /// Counts of a producer's record outcomes since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ProducerStats {
     /// Acknowledged records, including duplicates.
     pub committed: u64,

@@ -5,6 +5,7 @@ use quorate_proto::time::LogTime;
 
 /// A position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum StartAt {
     /// The oldest retained record.
     Earliest,

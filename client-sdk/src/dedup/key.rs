@@ -2,7 +2,8 @@
 
 use quorate_proto::ids::TopicId;
 
-use crate::net::{ConsumerRecord, Delivery};
+use crate::core::consumer_record::ConsumerRecord;
+use crate::net::Delivery;
 
 /// Identifies a message: a 256-bit hash that is the same in every process and version, so it can be stored.
 ///

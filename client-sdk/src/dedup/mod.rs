@@ -58,6 +58,7 @@ pub trait DedupStore {
 
 /// Why [`Dedup::run`] failed. In all cases the record may be unmarked, so a redelivery can run the effect.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum DedupError<E> {
     /// The store could not be read. The effect did not run.
     #[error("cannot read the dedup store, so the effect did not run: {0}")]

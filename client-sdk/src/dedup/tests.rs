@@ -12,7 +12,7 @@ use sled::transaction::{abort, TransactionError};
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::net::ConsumerRecord;
+use crate::core::consumer_record::ConsumerRecord;
 
 fn key(number: u8) -> DedupKey {
     DedupKey::custom([number])

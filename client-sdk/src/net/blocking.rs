@@ -8,13 +8,16 @@ use quorate_proto::refusal::Refusal;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-use super::{
-    Client, ClientBuilder, ConnectError, Consumer, ConsumerRecord, DeliveryFuture, KeyLookup, Producer, ResumePoint,
-    SendError, StartAt,
-};
+use crate::core::consumer_record::ConsumerRecord;
 use crate::core::key_outcome::KeyOutcome;
 use crate::core::receipt::ProducerStats;
 use crate::core::record::Record;
+use crate::core::start_at::StartAt;
+use crate::net::client::{Client, ClientBuilder, ConnectError};
+use crate::net::consumer::stream::Consumer;
+use crate::net::outcome::key_lookup::{KeyLookup, SendError};
+use crate::net::producer::handle::{DeliveryFuture, Producer};
+use crate::net::producer::resume::ResumePoint;
 
 /// A [`Client`] with its own runtime thread. Its calls block, so do not use it inside another async runtime.
 #[derive(Debug)]

@@ -13,13 +13,17 @@ use quorate_proto::v1;
 use tokio::sync::watch;
 
 use super::context::{full_name, AbortOnDrop, ClientContext};
+use super::leader_client::LeaderClient;
 use super::routing::dns::follow_addresses;
-use super::routing::leader_client::LeaderClient;
-use super::routing::route_watch::{watch_observer, Failure, RouteState, Watchers};
+use super::routing::route_watch::{watch_observer, ConnectErrorKind, Failure, RouteState, Watchers};
 use super::security::SecurityConfig;
 use super::transport::channels::Channels;
-use super::{Admin, ConsumerBuilder, KeyLookup, ProducerBuilder, StartAt};
 use crate::core::routes::RouteTable;
+use crate::core::start_at::StartAt;
+use crate::net::admin::Admin;
+use crate::net::consumer::stream::ConsumerBuilder;
+use crate::net::outcome::key_lookup::KeyLookup;
+use crate::net::producer::handle::ProducerBuilder;
 use crate::net::trace::{trace, RecordTrace};
 
 /// Default timeout of an offset lookup or a trace, including the wait for a leader.
@@ -32,6 +36,7 @@ const REFUSAL_GRACE: Duration = Duration::from_secs(2);
 
 /// No observer returned the routing table.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub struct ConnectError {
     /// What kind of problem this is.
     pub kind: ConnectErrorKind,
@@ -39,18 +44,6 @@ pub struct ConnectError {
     pub waited: Duration,
     /// Each observer's address, and why it failed.
     pub tried: Vec<(String, String)>,
-}
-
-/// Why a client could not connect.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ConnectErrorKind {
-    /// No observer answered. A retry may succeed.
-    Unreachable,
-    /// A certificate was refused, or only one side uses TLS.
-    Tls,
-    /// The observers refused the credentials, with `UNAUTHENTICATED` or `FORBIDDEN`, or the client's version, with
-    /// `UNSUPPORTED_VERSION`.
-    Refused(Refusal),
 }
 
 impl fmt::Display for ConnectError {
@@ -257,12 +250,14 @@ impl Client {
 
     /// Returns the TLS settings and the credentials, with which an application can open its own channels.
     #[must_use]
+    #[doc(hidden)]
     pub fn security(&self) -> &SecurityConfig {
         &self.context.channels.security
     }
 
     /// Returns a snapshot of the routing table: nodes, topics and leaders.
     #[must_use]
+    #[doc(hidden)]
     pub fn routes(&self) -> Arc<RouteTable> {
         self.context.table()
     }
@@ -331,8 +326,8 @@ impl Client {
         timeout: Duration,
     ) -> Result<Offset, Refusal> {
         let topic = self.context.topic_with_timeout(topic, timeout).await?;
-        let mut path = LeaderClient::new(Arc::clone(&self.context), &topic, partition)?;
-        path.list_offset(at, timeout).await
+        let mut leader = LeaderClient::new(Arc::clone(&self.context), &topic, partition)?;
+        leader.list_offset(at, timeout).await
     }
 
     /// Returns who published a record, which leader committed it, and what each consumer group did with it. This is a

@@ -1,40 +1,46 @@
-//! The async client, built on tokio and tonic.
+//! The async client, built on tokio and tonic. Each group of modules uses only those after it.
 //!
-//! - `client`, `context`: the entry point, and the state that all its handles share.
-//! - `producer`, `consumer`, `group`, `admin`, `outcome`: the APIs. [`blocking`] is for synchronous programs.
-//! - `trace`: the origin and the delivery history of one record.
-//! - `routing`, `transport`: finding leaders, and gRPC connections. `security`: TLS and credentials.
+//! - `client`: the entry point. [`blocking`] wraps it for synchronous programs.
+//! - `group`, `admin`, `producer`, `outcome`, `consumer`: the APIs. `trace` finds the origin and the delivery history
+//!   of a record, and `takeover` fences a producer. `wire` converts responses to the SDK's types.
+//! - `leader_client`, `observer_client`: requests to a partition's leader and to the observers, with their retries.
+//!   `topic_wait` waits for the routes of a topic.
+//! - `context`: the state that all handles share. `routing` keeps its routes current.
+//! - `transport`, `security`, `status`: gRPC connections, TLS and credentials, and gRPC errors as refusals.
 
-mod admin;
+pub mod admin;
 pub mod blocking;
 mod client;
 mod consumer;
 mod context;
 mod group;
+mod leader_client;
+mod observer_client;
 mod outcome;
 mod producer;
 mod routing;
 mod security;
+mod status;
+mod takeover;
 #[cfg(test)]
 mod tests;
+mod topic_wait;
 mod trace;
 mod transport;
+mod wire;
 
-pub use admin::cluster::Admin;
-pub use admin::dead_letters::{DeadLetterQueue, SettleReport, StoredDeadLetter};
-pub use admin::group_reset::{GroupResetReport, OffsetChange, ResetTarget};
-pub use admin::groups::{GroupPartition, GroupStatus, PartitionProgress};
-pub use client::{Client, ClientBuilder, ConnectError, ConnectErrorKind};
+pub use admin::Admin;
+pub use client::{Client, ClientBuilder, ConnectError};
 pub use consumer::outage::Outage;
 pub use consumer::stream::{Consumer, ConsumerBuilder};
 pub use group::{CommitFuture, Delivery, GroupConsumer, GroupConsumerBuilder, GroupEvents, GroupHandle};
 pub use outcome::key_lookup::{KeyLookup, SendError, Unresolved};
 pub use producer::handle::{DeliveryFuture, Producer, ProducerBuilder, TrySendError};
 pub use producer::resume::{LastCommitted, ResumePoint};
-pub use security::{Channel, Credentials, SecurityConfig, TlsConnector, TlsError};
+pub use routing::route_watch::ConnectErrorKind;
+#[doc(hidden)]
+pub use security::Channel;
+pub use security::{Credentials, SecurityConfig, TlsConnector, TlsError};
 #[cfg(feature = "profile")]
 pub use security::{Profile, ProfileError};
-pub use trace::{KeyTrace, RecordTrace};
-
-pub use crate::core::consumer_record::ConsumerRecord;
-pub use crate::core::start_at::StartAt;
+pub use trace::{GroupTrace, KeyTrace, Publication, RecordTrace, TraceEvent};

@@ -10,9 +10,9 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use maud::html;
+use quorate_client::admin::{Caller, ResourceKind};
 use quorate_client::{ConnectErrorKind, Credentials, Reason, Refusal, SecurityConfig};
 use quorate_host::listen::ConnectionInfo;
-use quorate_proto::v1::{ResourceKind, WhoAmIResponse};
 
 use crate::http::{Params, Visit};
 use crate::view::{layout, widgets, Tone};
@@ -81,7 +81,7 @@ async fn log_in(
 }
 
 /// Returns the user, and the token of its new session.
-async fn open_session(console: &Console, security: SecurityConfig) -> Result<(WhoAmIResponse, String), Refusal> {
+async fn open_session(console: &Console, security: SecurityConfig) -> Result<(Caller, String), Refusal> {
     let client = console.connect(security).await.map_err(|error| match error.kind {
         ConnectErrorKind::Refused(refusal) => refusal,
         _ => Refusal::new(Reason::Unreachable, error.to_string(), "", ""),
@@ -92,9 +92,8 @@ async fn open_session(console: &Console, security: SecurityConfig) -> Result<(Wh
 }
 
 /// The overview needs a right on the cluster.
-fn first_page(user: &WhoAmIResponse) -> &'static str {
-    let mut resources = user.rules.iter().filter_map(|rule| rule.resource.as_ref());
-    if resources.any(|resource| resource.kind() == ResourceKind::Cluster) {
+fn first_page(user: &Caller) -> &'static str {
+    if user.rules.iter().any(|rule| rule.resource().kind() == ResourceKind::Cluster) {
         "/"
     } else {
         "/topics"

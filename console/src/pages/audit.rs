@@ -1,8 +1,8 @@
 //! The two chains of the audit log, newest record first.
 
 use maud::{html, Markup};
+use quorate_client::admin::{AuditChain, AuditRecord};
 use quorate_client::Refusal;
-use quorate_proto::v1::{AuditChain, AuditRecord};
 
 use crate::http::{query, Visit};
 use crate::view::format::{self, plural};
@@ -49,7 +49,7 @@ fn row(record: &AuditRecord) -> Markup {
     html! {
         tr {
             td { (record.id) }
-            td.nowrap { (format::time(record.at_us)) }
+            td.nowrap { (format::time(record.at.0)) }
             td { (text(&record.principal)) div.muted { (record.address) } }
             td {
                 strong { (text(&record.operation)) } " " (text(&record.subject)) div.muted { (text(&record.arguments)) }

@@ -1,7 +1,8 @@
 //! A group's unsettled dead letters, and their retry.
 
 use maud::{html, Markup};
-use quorate_client::{Offset, Refusal, StoredDeadLetter};
+use quorate_client::admin::StoredDeadLetter;
+use quorate_client::{Offset, Refusal};
 
 use crate::http::Visit;
 use crate::view::format::{self, plural};

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use maud::{html, Markup};
-use quorate_client::{GroupPartition, GroupStatus, Refusal};
-use quorate_proto::v1::{GroupState, MemberDescription};
+use quorate_client::admin::{GroupPartition, GroupState, GroupStatus, MemberDescription};
+use quorate_client::Refusal;
 
 use super::{partition_link, reset};
 use crate::http::Visit;
@@ -39,11 +39,12 @@ pub fn lag_cells(group: &GroupStatus) -> Markup {
 }
 
 fn state(group: &GroupStatus) -> (Tone, &'static str) {
-    match group.description.state() {
-        GroupState::GroupStable => (Tone::Good, "stable"),
-        GroupState::GroupRebalancing => (Tone::Warn, "rebalancing"),
-        GroupState::GroupEmpty | GroupState::Unspecified => (Tone::Plain, "empty"),
-    }
+    let tone = match group.description.state {
+        GroupState::Stable => Tone::Good,
+        GroupState::Empty => Tone::Plain,
+        _ => Tone::Warn,
+    };
+    (tone, group.description.state.as_str())
 }
 
 pub async fn list(visit: Visit) -> Result<Page, Refusal> {
@@ -56,7 +57,7 @@ pub async fn list(visit: Visit) -> Result<Page, Refusal> {
                 (name_cell(group))
                 td {
                     (widgets::badge(tone, state))
-                    @if description.kafka_coordinator != 0 { " " (widgets::badge(Tone::Plain, "Kafka")) }
+                    @if description.kafka_coordinator.is_some() { " " (widgets::badge(Tone::Plain, "Kafka")) }
                 }
                 td {
                     @for topic in &description.topics {
@@ -111,7 +112,7 @@ fn member_row(member: &MemberDescription) -> Markup {
             td { (member.principal) }
             td { (format::topic(&member.topic)) }
             td.number { (member.partitions.len()) }
-            td.number { (format::age(Some(Duration::from_millis(member.silent_ms)))) " ago" }
+            td.number { (format::age(Some(member.silent_for))) " ago" }
         }
     }
 }
@@ -119,7 +120,7 @@ fn member_row(member: &MemberDescription) -> Markup {
 fn partition_row(partition: &GroupPartition) -> Markup {
     html! {
         tr {
-            td { (partition_link(&partition.topic, partition.partition.get())) }
+            td { (partition_link(&partition.topic, partition.partition)) }
             @match &partition.progress {
                 Ok(progress) => {
                     td { (progress.owner.as_deref().unwrap_or(NONE)) }

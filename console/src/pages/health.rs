@@ -1,10 +1,9 @@
 //! The cluster's health in one sentence, and the answer of `quorate why`.
 
 use std::cmp::Reverse;
-use std::time::Duration;
 
 use maud::{html, Markup};
-use quorate_proto::v1::{ExplainResponse, Explanation, NodeDescription, Remark};
+use quorate_client::admin::{ExplainReport, Explanation, NodeDescription, NodeHealth, Remark};
 
 use super::partition_link;
 use crate::view::format::{self, count, plural, sentence};
@@ -13,20 +12,20 @@ use crate::view::{widgets, Tone};
 /// The overview explains this many different states of partitions.
 const STATES_MAX: usize = 2;
 
-pub fn banner(why: &ExplainResponse, nodes: &[NodeDescription]) -> Markup {
+pub fn banner(why: &ExplainReport, nodes: &[NodeDescription]) -> Markup {
     let (tone, headline) = headline(why, nodes);
     let mut worst: Vec<&Explanation> = why.explanations.iter().collect();
-    worst.sort_by_key(|explanation| (explanation.serving, &explanation.state, Reverse(explanation.since_ms)));
+    worst.sort_by_key(|explanation| (explanation.serving, explanation.state.as_str(), Reverse(explanation.since)));
     let paused = worst.iter().filter(|explanation| !explanation.serving);
-    let paused_ms = paused.filter_map(|explanation| u64::try_from(explanation.since_ms).ok()).max();
+    let paused_for = paused.filter_map(|explanation| explanation.since).max();
     html! {
         section #health class={ "health " (tone.class()) } {
             div.headline {
                 span.pulse {}
                 p role="status" { (headline) }
-                @if let Some(ms) = paused_ms {
-                    span.stopwatch title="Time since the first partition paused" data-elapsed-ms=(ms) {
-                        (format::age(Some(Duration::from_millis(ms))))
+                @if let Some(elapsed) = paused_for {
+                    span.stopwatch title="Time since the first partition paused" data-elapsed-ms=(elapsed.as_millis()) {
+                        (format::age(Some(elapsed)))
                     }
                 }
             }
@@ -45,7 +44,7 @@ pub fn banner(why: &ExplainResponse, nodes: &[NodeDescription]) -> Markup {
     }
 }
 
-fn headline(why: &ExplainResponse, nodes: &[NodeDescription]) -> (Tone, String) {
+fn headline(why: &ExplainReport, nodes: &[NodeDescription]) -> (Tone, String) {
     let all = plural(why.partitions.into(), "partition");
     let paused = why.partitions.saturating_sub(why.serving);
     if why.directory_lost {
@@ -60,10 +59,9 @@ fn headline(why: &ExplainResponse, nodes: &[NodeDescription]) -> (Tone, String) 
         1 => "The only partition is served".to_owned(),
         _ => format!("All {all} are served"),
     };
-    let mut problems = nodes.iter().filter_map(|node| match (node.health.as_str(), node.disk.as_str()) {
-        ("up", "") => None,
-        ("up", disk) => Some(format!("{} reports: {disk}", node.name)),
-        ("unknown", _) => Some(format!("{} has not reported", node.name)),
+    let mut problems = nodes.iter().filter_map(|node| match (node.health, node.disk_problem()) {
+        (NodeHealth::Up, disk) => disk.map(|disk| format!("{} reports: {disk}", node.name)),
+        (NodeHealth::Unknown, _) => Some(format!("{} has not reported", node.name)),
         (health, _) => Some(format!("{} is {health}", node.name)),
     });
     let problem = match (problems.next(), problems.count()) {
@@ -83,12 +81,12 @@ pub fn explanation(explanation: &Explanation) -> Markup {
             ("Waits for", explanation.waits_for.clone()),
             ("Next", explanation.next.clone()),
             ("Your action", explanation.action.clone()),
-            ("Runbook", explanation.runbook.clone()),
+            ("Runbook", explanation.runbook.clone().unwrap_or_default()),
         ]))
         @for remark in &explanation.remarks { (self::remark(remark)) }
     }
 }
 
 fn remark(remark: &Remark) -> Markup {
-    html! { p.remark { (sentence(&remark.text)) @if !remark.runbook.is_empty() { " See " code { (remark.runbook) } } } }
+    html! { p.remark { (sentence(&remark.text)) @if let Some(page) = &remark.runbook { " See " code { (page) } } } }
 }

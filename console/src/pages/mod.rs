@@ -29,7 +29,7 @@ use std::sync::Arc;
 use axum::routing::get;
 use axum::Router;
 use maud::{html, Markup};
-use quorate_client::NodeId;
+use quorate_client::{NodeId, PartitionNo};
 
 use crate::http::{action, page, preview, Visit};
 use crate::view::format;
@@ -59,14 +59,15 @@ pub fn routes() -> Router<Arc<Console>> {
 }
 
 /// `topic` is a full name.
-fn partition_link(topic: &str, partition: u32) -> Markup {
+fn partition_link(topic: &str, partition: PartitionNo) -> Markup {
+    let partition = partition.get();
     html! { a href={ "/topics/" (topic) "/" (partition) } { (format::topic(topic)) "/" (partition) } }
 }
 
-fn node_name(visit: &Visit, id: u64) -> String {
-    match visit.client().routes().nodes.get(&NodeId(id)) {
+fn node_name(visit: &Visit, id: NodeId) -> String {
+    match visit.client().routes().nodes.get(&id) {
         Some(node) => node.name.clone(),
-        None if id == 0 => format::NONE.to_owned(),
-        None => format!("node {id}"),
+        None if id == NodeId::ZERO => format::NONE.to_owned(),
+        None => id.to_string(),
     }
 }

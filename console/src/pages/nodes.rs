@@ -1,20 +1,16 @@
 //! Data nodes and observers, the drain, and the clients that are connected.
 
 use maud::{html, Markup};
+use quorate_client::admin::{NodeDescription, NodeHealth, NodeRole, NodeStatus};
 use quorate_client::Refusal;
-use quorate_proto::v1::NodeDescription;
 
 use crate::http::{invalid, Visit};
 use crate::view::format::count;
 use crate::view::{widgets, Page, Tone};
 
-/// The role of a data node.
-pub const DATA_NODE: &str = "server";
-const DRAINING: &str = "draining";
-
 pub async fn list(visit: Visit) -> Result<Page, Refusal> {
     let listed = visit.reader().list_nodes().await?;
-    let (servers, observers): (Vec<_>, Vec<_>) = listed.nodes.iter().partition(|node| node.role == DATA_NODE);
+    let (servers, observers): (Vec<_>, Vec<_>) = listed.nodes.iter().partition(|node| node.role == NodeRole::Server);
     let common = |node: &NodeDescription| {
         html! {
             td { strong { (node.name) } } td { (state_badge(node)) } td { code { (node.address) } } td {
@@ -24,7 +20,7 @@ pub async fn list(visit: Visit) -> Result<Page, Refusal> {
     };
     let servers = servers.into_iter().map(|node| {
         html! {
-            tr id={ "node-" (node.id) } {
+            tr id={ "node-" (node.id.get()) } {
                 (common(node))
                 td { (node.fault_domain) }
                 td.number { (node.leaders) }
@@ -44,20 +40,23 @@ pub async fn list(visit: Visit) -> Result<Page, Refusal> {
 }
 
 pub fn state_badge(node: &NodeDescription) -> Markup {
-    let (tone, text) = match (node.health.as_str(), node.state.as_str()) {
-        ("dead", _) => (Tone::Bad, "dead"),
-        ("up", _) if !node.disk.is_empty() => (Tone::Bad, node.disk.as_str()),
-        ("up", "") => (Tone::Good, "up"),
-        ("up", "follower") => (Tone::Good, "follower"),
-        ("up", "leader") => (Tone::Accent, "leader"),
-        ("up", state) | (state, _) => (Tone::Warn, state),
+    let (tone, text) = match (node.health, node.disk_problem()) {
+        (NodeHealth::Dead, _) => (Tone::Bad, "dead"),
+        (NodeHealth::Up, Some(problem)) => (Tone::Bad, problem),
+        (NodeHealth::Up, None) => match node.state {
+            NodeStatus::Active => (Tone::Good, "up"),
+            NodeStatus::Follower => (Tone::Good, "follower"),
+            NodeStatus::Leader => (Tone::Accent, "leader"),
+            _ => (Tone::Warn, node.state_text()),
+        },
+        (health, _) => (Tone::Warn, health.as_str()),
     };
     widgets::badge(tone, text)
 }
 
 fn drain_button(visit: &Visit, node: &NodeDescription) -> Markup {
-    let (verb, effect) = match node.state.as_str() {
-        DRAINING => ("Undrain", "It can then lead partitions again."),
+    let (verb, effect) = match node.state {
+        NodeStatus::Draining => ("Undrain", "It can then lead partitions again."),
         _ => ("Drain", "It hands over all its leaderships and receives no new ones."),
     };
     let fields = html! {
@@ -69,13 +68,13 @@ fn drain_button(visit: &Visit, node: &NodeDescription) -> Markup {
 }
 
 pub async fn drain(visit: Visit) -> Result<String, Refusal> {
-    let drain = match visit.params.text("verb") {
-        "Drain" => true,
-        "Undrain" => false,
-        _ => return Err(invalid("the form names no action", "reload the page")),
-    };
-    let node = visit.client().admin().drain_node(visit.params.text("node"), drain).await?;
-    Ok(format!("{} is {}.", node.name, if drain { "handing over its leaderships" } else { "no longer draining" }))
+    let admin = visit.client().admin();
+    let node = visit.params.text("node");
+    match visit.params.text("verb") {
+        "Drain" => Ok(format!("{} is handing over its leaderships.", admin.drain_node(node).await?.name)),
+        "Undrain" => Ok(format!("{} is no longer draining.", admin.undrain_node(node).await?.name)),
+        _ => Err(invalid("the form names no action", "reload the page")),
+    }
 }
 
 pub async fn clients(visit: Visit) -> Result<Page, Refusal> {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use maud::{html, Markup};
+use quorate_client::admin::{NodeDescription, NodeRole};
 use quorate_client::Refusal;
-use quorate_proto::v1::NodeDescription;
 
 use super::{groups, health, nodes};
 use crate::http::Visit;
@@ -21,7 +21,7 @@ const GAP_SECONDS: f64 = 20.0;
 pub async fn show(visit: Visit) -> Result<Page, Refusal> {
     let reader = visit.reader();
     // Listing the nodes needs `describe` on the cluster, which the shared samples need too.
-    let (listed, why) = tokio::try_join!(reader.list_nodes(), reader.explain(None, None))?;
+    let (listed, why) = tokio::try_join!(reader.list_nodes(), reader.explain_cluster())?;
     let samples = Traffic::view(&visit.console, &visit.session);
     let content = html! {
         (health::banner(&why, &listed.nodes))
@@ -102,7 +102,7 @@ fn latency(samples: &[Sample]) -> Markup {
 }
 
 fn fault_domains(all: &[NodeDescription]) -> Markup {
-    let (servers, observers): (Vec<_>, Vec<_>) = all.iter().partition(|node| node.role == nodes::DATA_NODE);
+    let (servers, observers): (Vec<_>, Vec<_>) = all.iter().partition(|node| node.role == NodeRole::Server);
     let mut domains = BTreeMap::<&str, Vec<&NodeDescription>>::new();
     for node in servers {
         domains.entry(&node.fault_domain).or_default().push(node);

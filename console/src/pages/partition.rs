@@ -1,8 +1,8 @@
 //! One partition: why it is in its state, its replicas, and the handoff of its leadership.
 
 use maud::{html, Markup};
+use quorate_client::admin::{ReplicaDescription, ReplicaState};
 use quorate_client::Refusal;
-use quorate_proto::v1::ReplicaDescription;
 
 use super::{health, tiering, topics};
 use crate::http::Visit;
@@ -12,26 +12,26 @@ use crate::view::{widgets, Page};
 pub async fn show(visit: Visit) -> Result<Page, Refusal> {
     let (topic, number, reader) = (visit.topic()?, visit.partition()?, visit.reader());
     let (partition, why) =
-        tokio::try_join!(reader.describe_partition(&topic, number), reader.explain(Some(&topic), Some(number)))?;
+        tokio::try_join!(reader.describe_partition(&topic, number), reader.explain_partition(&topic, number))?;
     let rows = partition.replicas.iter().map(|replica| {
         html! {
             tr id={ "replica-" (replica.replica) } {
                 td { strong { (replica.node_name) } }
-                td { (widgets::badge(topics::replica_tone(replica), &replica.state)) }
-                td { (if replica.disk.is_empty() { NONE } else { &replica.disk }) }
+                td { (widgets::badge(topics::replica_tone(replica), replica.state.as_str())) }
+                td { (replica.disk_problem().unwrap_or(NONE)) }
                 td.number { (count(replica.last_index)) }
                 td.number { (count(replica.lag)) }
-                td.number { @if replica.state == "follower" { (handoff_button(&visit, replica)) } }
+                td.number { @if replica.state == ReplicaState::Follower { (handoff_button(&visit, replica)) } }
             }
         }
     });
     let headings = ["Node", "State", "Disk warning", "#Last index", "#Lag in entries", "#Action"];
     let content = html! {
         (widgets::figures(&[
-            ("Leader", if partition.leader.is_empty() { NONE.to_owned() } else { partition.leader.clone() }),
-            ("Epoch", partition.epoch.to_string()),
-            ("First offset", count(partition.low_watermark)),
-            ("End offset", count(partition.high_watermark)),
+            ("Leader", partition.leader.as_deref().unwrap_or(NONE).to_owned()),
+            ("Epoch", partition.leader_epoch.get().to_string()),
+            ("First offset", count(partition.low_watermark.get())),
+            ("End offset", count(partition.high_watermark.get())),
         ]))
         (widgets::card("Replicas", &widgets::table(&headings, rows, "")))
         (tiering::card(None, std::slice::from_ref(&partition)))
@@ -39,10 +39,10 @@ pub async fn show(visit: Visit) -> Result<Page, Refusal> {
             div.body {
                 @for explanation in &why.explanations { (health::explanation(explanation)) }
                 (widgets::facts(&[
-                    ("Pinned to", partition.pinned_to.clone()),
-                    ("Refuses", partition.shed_priorities.clone()),
-                    ("Oldest record", format::time(partition.oldest_record_us)),
-                    ("Digest", partition.digest.clone()),
+                    ("Pinned to", partition.pinned_to.clone().unwrap_or_default()),
+                    ("Refuses", partition.shed_priorities.refused().unwrap_or_default().to_owned()),
+                    ("Oldest record", format::time(partition.oldest_record_at.unwrap_or_default().0)),
+                    ("Digest", partition.digest.clone().unwrap_or_default()),
                 ]))
             }
         }))
@@ -64,6 +64,7 @@ fn handoff_button(visit: &Visit, replica: &ReplicaDescription) -> Markup {
 
 pub async fn hand_off(visit: Visit) -> Result<String, Refusal> {
     let (topic, number) = (visit.topic()?, visit.partition()?);
-    let partition = visit.client().admin().handoff(&topic, number, visit.params.text("node"), false).await?;
-    Ok(format!("{} now leads {}/{}.", partition.leader, format::topic(&topic), number.get()))
+    let node = visit.params.text("node");
+    visit.client().admin().handoff(&topic, number, node).await?;
+    Ok(format!("{node} now leads {}/{}.", format::topic(&topic), number.get()))
 }

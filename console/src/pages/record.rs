@@ -1,9 +1,10 @@
 //! One record: its content, its origin, and what each group did with it.
 
 use maud::{html, Markup};
-use quorate_client::{ConsumerRecord, Offset, RecordTrace, Refusal};
+use quorate_client::{
+    ConsumerRecord, GroupTrace, Offset, RecordState, RecordTrace, Refusal, TraceEvent, TraceEventKind as Kind,
+};
 use quorate_proto::groups::TRACE_EVENTS_MAX;
-use quorate_proto::v1::{GroupTrace, RecordState, TraceEvent, TraceEventKind as Kind};
 
 use super::{messages, node_name};
 use crate::http::Visit;
@@ -65,15 +66,15 @@ fn trace(visit: &Visit, trace: &RecordTrace) -> Markup {
     let leader = node_name(visit, origin.leader_node);
     html! {
         ol.timeline {
-            (step(origin.received_at_us, &format!("Published by {}{client}", origin.principal)))
-            (step(origin.log_time_us, &format!("Committed under leader {leader}, epoch {}", origin.leader_epoch)))
+            (step(origin.received_at.0, &format!("Published by {}{client}", origin.principal)))
+            (step(origin.log_time.0, &format!("Committed under leader {leader}, epoch {}", origin.leader_epoch.get())))
         }
         @for group in &trace.groups {
             h3 { "Group " a href={ "/groups/" (group.group) } { (group.group) } " " (state(group)) }
             @if group.events.len() >= TRACE_EVENTS_MAX {
                 p.muted { "Only the latest " (TRACE_EVENTS_MAX) " events are shown." }
             }
-            ol.timeline { @for event in &group.events { (step(event.earliest_us, &describe(event))) } }
+            ol.timeline { @for event in &group.events { (step(event.earliest.0, &describe(event))) } }
         }
         @if trace.groups.is_empty() { p.muted { "No consumer group is known to this partition." } }
         @if !trace.is_complete() {
@@ -89,19 +90,20 @@ fn step(at_us: i64, what: &str) -> Markup {
 }
 
 fn state(group: &GroupTrace) -> Markup {
-    let (tone, text) = match group.state() {
-        RecordState::RecordNoOffset | RecordState::Unspecified => (Tone::Plain, "no offset in this partition"),
-        RecordState::RecordWaiting => (Tone::Plain, "waiting for delivery"),
-        RecordState::RecordInFlight => (Tone::Accent, "delivered, not acknowledged"),
-        RecordState::RecordRetrying => (Tone::Warn, "failed, not acknowledged"),
-        RecordState::RecordDone => {
-            let is_move = |kind: &Kind| matches!(kind, Kind::TraceSeek | Kind::TraceReset);
-            match group.events.iter().map(TraceEvent::kind).rfind(|kind| !is_move(kind)) {
-                Some(Kind::TraceAcked) => (Tone::Good, "acknowledged"),
-                Some(Kind::TraceDeadLettered) => (Tone::Bad, "dead-lettered"),
+    let (tone, text) = match group.state {
+        RecordState::NoOffset => (Tone::Plain, "no offset in this partition"),
+        RecordState::Waiting => (Tone::Plain, "waiting for delivery"),
+        RecordState::InFlight => (Tone::Accent, "delivered, not acknowledged"),
+        RecordState::Retrying => (Tone::Warn, "failed, not acknowledged"),
+        RecordState::Done => {
+            let is_move = |kind: &Kind| matches!(kind, Kind::Seek | Kind::Reset);
+            match group.events.iter().map(|event| event.kind).rfind(|kind| !is_move(kind)) {
+                Some(Kind::Acked) => (Tone::Good, "acknowledged"),
+                Some(Kind::DeadLettered) => (Tone::Bad, "dead-lettered"),
                 _ => (Tone::Plain, "acknowledged, dead-lettered or skipped"),
             }
         }
+        _ => (Tone::Warn, "unknown"),
     };
     widgets::badge(tone, text)
 }
@@ -110,16 +112,16 @@ fn describe(event: &TraceEvent) -> String {
     let TraceEvent { actor, attempt, reason, .. } = event;
     let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
     let by = if actor.is_empty() { String::new() } else { format!(" by {actor}") };
-    let offset = |offset: Option<u64>| offset.map_or("none".to_owned(), |offset| offset.to_string());
-    match event.kind() {
-        Kind::TraceDelivered => format!("Delivered to {actor}, attempt {attempt}"),
-        Kind::TraceAcked => format!("Acknowledged{by}"),
-        Kind::TraceNacked => format!("Nacked{by}, attempt {attempt}{reason}"),
-        Kind::TraceDeadLettered => format!("Dead-lettered{by}"),
-        Kind::TraceRequeued => format!("Requeued{by}"),
-        Kind::TraceSeek | Kind::TraceReset => {
+    let offset = |offset: Option<Offset>| offset.map_or("none".to_owned(), |offset| offset.get().to_string());
+    match event.kind {
+        Kind::Delivered => format!("Delivered to {actor}, attempt {attempt}"),
+        Kind::Acked => format!("Acknowledged{by}"),
+        Kind::Nacked => format!("Nacked{by}, attempt {attempt}{reason}"),
+        Kind::DeadLettered => format!("Dead-lettered{by}"),
+        Kind::Requeued => format!("Requeued{by}"),
+        Kind::Seek | Kind::Reset => {
             format!("Offset moved{by} from {} to {}", offset(event.from_offset), offset(event.to_offset))
         }
-        Kind::Unspecified => format!("Unknown event{by}"),
+        _ => format!("Unknown event{by}"),
     }
 }

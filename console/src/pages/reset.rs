@@ -1,8 +1,8 @@
 //! Resets a group's offsets in two steps: a preview, and the execution of exactly that plan.
 
 use maud::{html, Markup};
-use quorate_client::{GroupResetReport, Offset, Refusal, ResetTarget, StartAt};
-use quorate_proto::v1::GroupDescription;
+use quorate_client::admin::{GroupDescription, GroupResetReport, ResetTarget};
+use quorate_client::{Offset, Refusal, StartAt};
 
 use crate::http::{invalid, Visit};
 use crate::view::format::{self, count, plural, NONE};
@@ -28,7 +28,11 @@ async fn reset(visit: &Visit, plan: Option<&str>) -> Result<GroupResetReport, Re
         "time" => ResetTarget::new(StartAt::Time(params.time("time")?)).label(params.text("time").trim()),
         _ => return Err(invalid("the form names no position", "reload the page")),
     };
-    visit.client().admin().reset_group(params.text("group"), params.text("topic"), &target, plan).await
+    let admin = visit.client().admin();
+    match plan {
+        Some(token) => admin.reset_group(params.text("group"), params.text("topic"), &target, token).await,
+        None => admin.plan_group_reset(params.text("group"), params.text("topic"), &target).await,
+    }
 }
 
 /// The numbers of redelivered and of skipped records.

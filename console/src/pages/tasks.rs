@@ -1,8 +1,8 @@
 //! Running and finished tasks.
 
 use maud::{html, Markup};
+use quorate_client::admin::{TaskDescription, TaskState};
 use quorate_client::Refusal;
-use quorate_proto::v1::TaskDescription;
 
 use crate::http::Visit;
 use crate::view::{format, widgets, Page, Tone};
@@ -22,30 +22,34 @@ pub async fn list(visit: Visit) -> Result<Page, Refusal> {
 }
 
 fn row(task: &TaskDescription) -> Markup {
-    let tone = match task.state.as_str() {
-        "done" => Tone::Good,
-        "cancelled" | "cancelling" => Tone::Plain,
+    let tone = match task.state {
+        TaskState::Done => Tone::Good,
+        TaskState::Cancelled | TaskState::Cancelling => Tone::Plain,
         _ => Tone::Accent,
     };
     html! {
         tr {
-            td { (task.id) }
-            td { strong { (format::words(&task.kind)) " " (format::topic(&task.subject)) } div.muted { (task.reason) } }
-            td.nowrap { @if !task.to_node.is_empty() { (task.from_node) " → " (task.to_node) } }
-            td { (widgets::badge(tone, &task.state)) }
+            td { (task.id.get()) }
             td {
-                @if task.state == "running" {
+                strong { (format::words(task.kind.as_str())) " " (format::topic(&task.subject)) }
+                div.muted { (task.reason) }
+            }
+            td.nowrap { @if !task.to_node.is_empty() { (task.from_node) " → " (task.to_node) } }
+            td { (widgets::badge(tone, task.state.as_str())) }
+            td {
+                @if task.state == TaskState::Running {
                     progress value=(task.moves_done) max=(task.moves_planned.max(1)) aria-label="Replicas moved" {}
                     div.muted { (task.moves_done) " of " (task.moves_planned) " replicas moved" }
-                    div.muted { @if !task.waits_for.is_empty() { "waits for " (task.waits_for) } }
-                } @else if task.ended_at_us == 0 {
+                    div.muted { @if let Some(what) = &task.waits_for { "waits for " (what) } }
+                } @else if task.ended_at.is_none() {
                     progress value=(task.replica_index) max=(task.leader_index.max(1)) aria-label="Entries copied" {}
-                    div.muted { @if !task.waits_for.is_empty() { "waits for " (task.waits_for) } }
+                    div.muted { @if let Some(what) = &task.waits_for { "waits for " (what) } }
                 } @else {
-                    "ended " (format::time(task.ended_at_us)) div.muted { (task.cancel_reason) }
+                    "ended " (format::time(task.ended_at.unwrap_or_default().0))
+                    div.muted { (task.cancel_reason.as_deref().unwrap_or_default()) }
                 }
             }
-            td.nowrap { (format::time(task.started_at_us)) }
+            td.nowrap { (format::time(task.started_at.0)) }
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use maud::{html, Markup};
-use quorate_client::{LogTime, Retention};
-use quorate_proto::v1::{PartitionDescription, TieringStatus};
+use quorate_client::admin::{PartitionDescription, TieringStatus};
+use quorate_proto::control::Retention;
 
 use super::partition_link;
 use crate::view::format::{self, count, sentence};
@@ -20,8 +20,7 @@ pub fn card(retention: Option<Retention>, partitions: &[PartitionDescription]) -
     if reported.is_empty() && !retention.is_some_and(|retention| retention.tiered) {
         return html! {};
     }
-    let errors: BTreeSet<&str> =
-        reported.iter().map(|(_, status)| status.error.as_str()).filter(|error| !error.is_empty()).collect();
+    let errors: BTreeSet<&str> = reported.iter().filter_map(|(_, status)| status.error.as_deref()).collect();
     let rows = reported.iter().map(|&(partition, status)| row(partition, status));
     let headings = ["Partition", "#Local", "#From offset", "#Remote", "#Up to offset", "#Not uploaded", "#Upload lag"];
     let content = html! {
@@ -37,17 +36,17 @@ pub fn card(retention: Option<Retention>, partitions: &[PartitionDescription]) -
 }
 
 fn row(partition: &PartitionDescription, status: &TieringStatus) -> Markup {
-    let lag = (status.pending_bytes > 0).then(|| status.upload_lag(LogTime(partition.as_of_us)));
+    let lag = (status.pending_bytes > 0).then(|| status.upload_lag(partition.as_of));
     html! {
         tr {
             td {
                 (partition_link(&partition.topic, partition.partition))
-                @if !status.error.is_empty() { " " (widgets::badge(Tone::Bad, "failing")) }
+                @if status.error.is_some() { " " (widgets::badge(Tone::Bad, "failing")) }
             }
             td.number { (format::bytes(status.local_bytes as f64)) }
-            td.number { (count(status.local_start)) }
+            td.number { (count(status.local_start.get())) }
             td.number { (format::bytes(status.remote_bytes as f64)) }
-            td.number { (count(status.remote_end)) }
+            td.number { (count(status.remote_end.get())) }
             td.number { (format::bytes(status.pending_bytes as f64)) }
             td.number { (format::age(lag)) }
         }

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use maud::{html, Markup};
-use quorate_client::{Partitioner, Refusal, Retention};
-use quorate_proto::v1::{PartitionDescription, ReplicaDescription, TopicDescription};
+use quorate_client::admin::{
+    PartitionDescription, Partitioner, ReplicaDescription, ReplicaState, TopicDescription, TopicOptions, TopicSpec,
+};
+use quorate_client::Refusal;
 
 use super::{partition_link, tiering};
 use crate::http::Visit;
@@ -19,9 +21,9 @@ pub async fn list(visit: Visit) -> Result<Page, Refusal> {
         html! {
             tr {
                 td { a href={ "/topics/" (topic.name) } { strong { (format::topic(&topic.name)) } } }
-                td.number { (count(topic.partitions.into())) }
+                td.number { (count(topic.partition_count.into())) }
                 td { (retention(topic)) }
-                td { (format::time(topic.created_at_us)) }
+                td { (format::time(topic.created_at.0)) }
                 td.number { a href={ "/topics/" (topic.name) "/messages" } { "Browse" } }
             }
         }
@@ -49,19 +51,20 @@ fn creation_form(visit: &Visit) -> Markup {
 pub async fn create(visit: Visit) -> Result<String, Refusal> {
     let (params, admin) = (&visit.params, visit.client().admin());
     let age = params.optional_number::<u16>("days")?.map(|days| Duration::from_secs(u64::from(days) * 86_400));
-    let retention = Retention { age, keys: params.optional_number("keys")?, ..Retention::default() };
+    let options = TopicOptions::new().retention_age(age);
+    let options = params.optional_number("keys")?.into_iter().fold(options, TopicOptions::keys_min);
     let partitioner = if params.text("partitioner") == "murmur2" { Partitioner::Murmur2 } else { Partitioner::Xxh3 };
-    let (name, partitions) = (params.text("name").trim(), params.number("partitions")?);
-    let topic = admin.create_topic_with_partitioner(name, partitions, retention, partitioner).await?;
-    Ok(format!("Created {} with {}.", format::topic(&topic.name), plural(topic.partitions.into(), "partition")))
+    let spec = TopicSpec::new(params.text("name").trim()).partitions(params.number("partitions")?);
+    let topic = admin.create_topic(spec.partitioner(partitioner).options(options)).await?;
+    Ok(format!("Created {} with {}.", format::topic(&topic.name), plural(topic.partition_count.into(), "partition")))
 }
 
 fn retention(topic: &TopicDescription) -> String {
-    let settings = topic.settings.unwrap_or_default();
-    let age = settings.retention_age_ms.filter(|ms| *ms > 0).map(|ms| format::age(Some(Duration::from_millis(ms))));
-    let size = settings.retention_bytes.filter(|bytes| *bytes > 0).map(|bytes| format::bytes(bytes as f64));
+    let settings = &topic.settings;
+    let age = settings.retention_age.map(|age| format::age(Some(age)));
+    let size = settings.retention_bytes.map(|bytes| format::bytes(bytes as f64));
     let limits: Vec<String> = age.into_iter().chain(size).collect();
-    match (limits.is_empty(), settings.retain_until_consumed()) {
+    match (limits.is_empty(), settings.retain_until_consumed) {
         (true, _) => "forever".to_owned(),
         (false, false) => limits.join(" or "),
         (false, true) => limits.join(" or ") + ", if consumed",
@@ -70,13 +73,13 @@ fn retention(topic: &TopicDescription) -> String {
 
 pub async fn show(visit: Visit) -> Result<Page, Refusal> {
     let (name, reader) = (visit.topic()?, visit.reader());
-    let (topic, why) = tokio::try_join!(reader.describe_topic(&name), reader.explain(Some(&name), None))?;
-    let records = topic.partition.iter().map(|p| p.high_watermark.saturating_sub(p.low_watermark)).sum();
-    let (shown, pager) = widgets::paged(&visit, &topic.partition);
+    let (topic, why) = tokio::try_join!(reader.describe_topic(&name), reader.explain_topic(&name))?;
+    let records = topic.partitions.iter().map(|p| p.high_watermark.get().saturating_sub(p.low_watermark.get())).sum();
+    let (shown, pager) = widgets::paged(&visit, &topic.partitions);
     let rows = shown.iter().map(|partition| {
         let state = match why.explanations.iter().find(|found| found.partition == partition.partition) {
             Some(found) => {
-                widgets::badge(if found.serving { Tone::Warn } else { Tone::Bad }, &format::words(&found.state))
+                widgets::badge(if found.serving { Tone::Warn } else { Tone::Bad }, &format::words(found.state.as_str()))
             }
             // The explanations are limited in number, so a missing one proves nothing while partitions are not served.
             None if why.serving < why.partitions && why.explanations.len() >= EXPLANATIONS_MAX => html! { (NONE) },
@@ -92,12 +95,12 @@ pub async fn show(visit: Visit) -> Result<Page, Refusal> {
             ("Retention", retention(&topic)),
         ]))
         section.card { (widgets::table(&headings, rows, "")) (pager) }
-        (tiering::card(Some(Retention::from(topic.settings)), shown))
+        (tiering::card(Some(topic.settings.retention), shown))
         (widgets::unless_authoritative(why.authoritative))
     };
     let browse = html! { a.button.primary href={ "/topics/" (name) "/messages" } { "Browse messages" } };
     // The observer leader describes every partition for each refresh, so large topics are refreshed less often.
-    let seconds = 2 + u64::from(topic.partitions) / 250;
+    let seconds = 2 + u64::from(topic.partition_count) / 250;
     Ok(Page::new(format::topic(&name), content).below("Topics", "/topics").tools(browse).live(seconds))
 }
 
@@ -110,31 +113,31 @@ fn partition_row(topic: &str, partition: &PartitionDescription, state: &Markup) 
             td { (partition_link(topic, partition.partition)) }
             td { (state) }
             td {
-                (if partition.leader.is_empty() { NONE } else { &partition.leader })
-                @if !partition.pinned_to.is_empty() { " " (widgets::badge(Tone::Plain, "pinned")) }
+                (partition.leader.as_deref().unwrap_or(NONE))
+                @if partition.pinned_to.is_some() { " " (widgets::badge(Tone::Plain, "pinned")) }
             }
-            td.number { (partition.epoch) }
+            td.number { (partition.leader_epoch.get()) }
             td {
                 @for replica in &partition.replicas {
-                    @let detail = match replica.state.as_str() {
-                        "follower" if replica.lag == 0 => "in sync".to_owned(),
-                        "follower" => format!("{} behind", count(replica.lag)),
-                        state => state.to_owned(),
+                    @let detail = match replica.state {
+                        ReplicaState::Follower if replica.lag == 0 => "in sync".to_owned(),
+                        ReplicaState::Follower => format!("{} behind", count(replica.lag)),
+                        state => state.to_string(),
                     };
                     (widgets::badge(replica_tone(replica), &format!("{} · {detail}", replica.node_name))) " "
                 }
             }
-            td.number { (count(partition.low_watermark)) }
-            td.number { (count(partition.high_watermark)) }
+            td.number { (count(partition.low_watermark.get())) }
+            td.number { (count(partition.high_watermark.get())) }
         }
     }
 }
 
 pub fn replica_tone(replica: &ReplicaDescription) -> Tone {
-    match replica.state.as_str() {
-        "leader" => Tone::Accent,
-        "follower" => Tone::Plain,
-        "down" | "quarantined" => Tone::Bad,
+    match replica.state {
+        ReplicaState::Leader => Tone::Accent,
+        ReplicaState::Follower => Tone::Plain,
+        ReplicaState::Down | ReplicaState::Quarantined => Tone::Bad,
         _ => Tone::Warn,
     }
 }

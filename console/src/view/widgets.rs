@@ -55,7 +55,7 @@ pub fn notice(tone: Tone, text: &str) -> Markup {
 pub fn refusal(refusal: &Refusal) -> Markup {
     html! {
         div.notice.bad role="alert" {
-            strong { (format::sentence(&refusal.message)) } " " code { (refusal.reason.as_str_name()) }
+            strong { (format::sentence(&refusal.message)) } " " code { (refusal.reason.as_str()) }
             @if refusal.maybe_applied { p { "The outcome is unknown: a change may have been applied." } }
             @if !refusal.action.is_empty() { p { (format::sentence(&refusal.action)) } }
         }

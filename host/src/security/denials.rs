@@ -47,7 +47,7 @@ impl Denial {
             principal: self.principal,
             address: self.address.to_string(),
             operation: self.operation,
-            result: self.reason.as_str_name().to_owned(),
+            result: self.reason.as_str().to_owned(),
             effect: self.message,
             suppressed: self.suppressed,
             ..AuditRecord::default()
@@ -86,7 +86,7 @@ impl Denials {
         if !matches!(reason, Reason::Unauthenticated | Reason::Forbidden) {
             return;
         }
-        metrics::counter!("quorate_access_denied_total", "reason" => reason.as_str_name()).increment(1);
+        metrics::counter!("quorate_access_denied_total", "reason" => reason.as_str()).increment(1);
         let (principal, now) = (printable(principal), Instant::now());
         let caller = (network_of(address.ip()), principal.clone());
         let mut state = self.state.lock();

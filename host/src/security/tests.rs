@@ -100,7 +100,7 @@ impl Server {
         let (head, body) = service.oneshot(request.body(Body::empty()).unwrap()).await.unwrap().into_parts();
         match Status::from_header_map(&head.headers) {
             None => Ok((head.headers["caller"].to_str().unwrap().to_owned(), body)),
-            Some(refused) => Err(status::refusal(&refused).unwrap_or(Refusal::new(Reason::Unspecified, "", "", ""))),
+            Some(refused) => Err(status::refusal(&refused).unwrap_or(Refusal::new(Reason::Unknown, "", "", ""))),
         }
     }
 
@@ -137,7 +137,7 @@ async fn each_call_needs_its_own_kind_of_caller() {
         ("/t/Session", &observer, Err(Reason::Forbidden)),
         ("/t/Session", &alice, Err(Reason::Forbidden)),
         ("/t/Session", &stranger, Err(Reason::Unauthenticated)),
-        ("/t/Unlisted", &alice, Err(Reason::Unspecified)),
+        ("/t/Unlisted", &alice, Err(Reason::Unknown)),
     ] {
         assert_eq!(server.caller(path, from, "").await, expected.map(str::to_owned), "{path} {from:?}");
     }

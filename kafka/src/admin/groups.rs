@@ -29,9 +29,10 @@ const NATIVE_PROTOCOL: &str = "quorate";
 
 fn state_name(state: GroupState) -> &'static str {
     match state {
-        GroupState::GroupStable => "Stable",
-        GroupState::GroupRebalancing => "CompletingRebalance",
-        GroupState::GroupEmpty | GroupState::Unspecified => "Empty",
+        GroupState::Stable => "Stable",
+        GroupState::Rebalancing => "CompletingRebalance",
+        GroupState::Empty => "Empty",
+        _ => "Unknown",
     }
 }
 

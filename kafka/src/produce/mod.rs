@@ -262,7 +262,7 @@ fn apply_receipt(receipt: Receipt, answer: &mut PartitionProduceResponse) -> Res
                 BatchIndexAndErrorMessage::default()
                     .with_batch_index(exception.index.cast_signed())
                     .with_batch_index_error_message(Some(
-                        format!("{}: {}", error.reason().as_str_name(), error.message).into(),
+                        format!("{}: {}", error.reason().as_str(), error.message).into(),
                     )),
             ),
             None => {}

@@ -57,7 +57,7 @@ impl SuppressReason {
 
     fn reason(self) -> Reason {
         match self {
-            Self::Duplicate(_) => Reason::Unspecified,
+            Self::Duplicate(_) => Reason::Unknown,
             Self::Conflict(_) | Self::ConflictWithin => Reason::KeyConflict,
             Self::TooOld { .. } => Reason::KeyTooOld,
             Self::Void => Reason::KeyVoid,

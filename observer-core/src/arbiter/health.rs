@@ -1,19 +1,19 @@
 //! Assesses the health of a partition's leader from the directory and the cluster view (protocol S1).
 
-use std::fmt;
 use std::time::Duration;
 
 use quorate_consensus::directory::{Directory, Partition};
 use quorate_consensus::rule::Rule;
 use quorate_consensus::timing::Timing;
 use quorate_proto::control::Role;
+use quorate_proto::enums::FailoverCause;
 use quorate_proto::ids::{NodeId, ReplicaId, Term};
 use quorate_proto::time::BootTime;
 
 use super::view::ClusterView;
 use crate::lease::LeaseTable;
 
-/// What started a failover. The texts are part of the failover record.
+/// What started a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     /// The leader's process has exited, as proven by its supervisor or its next incarnation (protocol S2).
@@ -38,20 +38,20 @@ pub enum Cause {
     NoLeader,
 }
 
-impl fmt::Display for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::ExitNotice => "exit_notice",
-            Self::Silence => "silence",
-            Self::Unheard => "unheard",
-            Self::FenceLost => "fence_lost",
-            Self::LeaseLapsed => "lease_lapsed",
-            Self::Disk => "disk",
-            Self::Handoff => "handoff",
-            Self::SlowLinks => "slow_links",
-            Self::Released => "released",
-            Self::NoLeader => "no_leader",
-        })
+impl From<Cause> for FailoverCause {
+    fn from(value: Cause) -> Self {
+        match value {
+            Cause::ExitNotice => Self::ExitNotice,
+            Cause::Silence => Self::Silence,
+            Cause::Unheard => Self::Unheard,
+            Cause::FenceLost => Self::FenceLost,
+            Cause::LeaseLapsed => Self::LeaseLapsed,
+            Cause::Disk => Self::Disk,
+            Cause::Handoff => Self::Handoff,
+            Cause::SlowLinks => Self::SlowLinks,
+            Cause::Released => Self::Released,
+            Cause::NoLeader => Self::NoLeader,
+        }
     }
 }
 

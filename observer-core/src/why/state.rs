@@ -3,11 +3,12 @@
 use std::fmt;
 
 use quorate_consensus::runbook::Runbook;
+use quorate_proto::enums::PartitionState;
 
 use super::facts::ReplicaProblem;
 use crate::arbiter::Cause;
 
-/// The state of a partition. The `Display` texts are part of the JSON output.
+/// The state of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Diagnosis {
     /// Available, and all replicas are healthy.
@@ -103,29 +104,35 @@ impl Diagnosis {
     }
 }
 
+impl From<Diagnosis> for PartitionState {
+    fn from(value: Diagnosis) -> Self {
+        match value {
+            Diagnosis::Serving => Self::Serving,
+            Diagnosis::ServingDegraded => Self::ServingDegraded,
+            Diagnosis::Slow => Self::Slow,
+            Diagnosis::Stalled => Self::Stalled,
+            Diagnosis::StorageFull => Self::StorageFull,
+            Diagnosis::ServingWithoutObservers => Self::ServingWithoutObservers,
+            Diagnosis::HandingOver => Self::HandingOver,
+            Diagnosis::HandoffReleased => Self::HandoffReleased,
+            Diagnosis::Elected => Self::Elected,
+            Diagnosis::New => Self::New,
+            Diagnosis::LeaseHolderUnreachable => Self::LeaseHolderUnreachable,
+            Diagnosis::Leaderless => Self::Leaderless,
+            Diagnosis::Electing => Self::Electing,
+            Diagnosis::NoCandidate => Self::NoCandidate,
+            Diagnosis::NoMajority => Self::NoMajority,
+            Diagnosis::SuspectLogs => Self::SuspectLogs,
+            Diagnosis::AllReplicaRecovery => Self::AllReplicaRecovery,
+            Diagnosis::NeedsOperator => Self::NeedsOperator,
+            Diagnosis::ObserversWithoutMajority => Self::ObserversWithoutMajority,
+        }
+    }
+}
+
 impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Serving => "serving",
-            Self::ServingDegraded => "serving_degraded",
-            Self::Slow => "slow",
-            Self::Stalled => "stalled",
-            Self::StorageFull => "storage_full",
-            Self::ServingWithoutObservers => "serving_without_observers",
-            Self::HandingOver => "handing_over",
-            Self::HandoffReleased => "handoff_released",
-            Self::Elected => "elected",
-            Self::New => "new",
-            Self::LeaseHolderUnreachable => "lease_holder_unreachable",
-            Self::Leaderless => "leaderless",
-            Self::Electing => "electing",
-            Self::NoCandidate => "no_candidate",
-            Self::NoMajority => "no_majority",
-            Self::SuspectLogs => "suspect_logs",
-            Self::AllReplicaRecovery => "all_replica_recovery",
-            Self::NeedsOperator => "needs_operator",
-            Self::ObserversWithoutMajority => "observers_without_majority",
-        })
+        PartitionState::from(*self).fmt(f)
     }
 }
 

@@ -53,12 +53,12 @@ impl EventLog {
             self.last_failover_id = failover.id;
             metrics.failover(failover);
             let phases: Vec<String> =
-                failover.phases.iter().map(|p| format!("{} {:.1}", p.name, millis(p.duration_us))).collect();
+                failover.phases.iter().map(|p| format!("{} {:.1}", p.name(), millis(p.duration_us))).collect();
             let total: u64 = failover.phases.iter().map(|p| p.duration_us).sum();
             if failover.stall {
                 tracing::warn!(
                     id = failover.id, partition = format!("{}/{}", failover.topic, failover.partition),
-                    cause = %failover.cause, leader = failover.old_leader_node,
+                    cause = %failover.cause(), leader = failover.old_leader_node,
                     total_ms = format!("{:.1}", millis(total)), "outage without a failover"
                 );
                 continue;
@@ -66,14 +66,14 @@ impl EventLog {
             if failover.withdrawn {
                 tracing::warn!(
                     id = failover.id, partition = format!("{}/{}", failover.topic, failover.partition),
-                    cause = %failover.cause, leader = failover.old_leader_node,
+                    cause = %failover.cause(), leader = failover.old_leader_node,
                     "false alarm: a permit was issued, but the old leader continues"
                 );
                 continue;
             }
             tracing::info!(
                 id = failover.id, partition = format!("{}/{}", failover.topic, failover.partition),
-                cause = %failover.cause, from = failover.old_leader_node, to = failover.new_leader_node,
+                cause = %failover.cause(), from = failover.old_leader_node, to = failover.new_leader_node,
                 total_ms = format!("{:.1}", millis(total)), phases_ms = phases.join(", "), "failover"
             );
         }

@@ -136,19 +136,19 @@ impl Metrics {
 
     pub(super) fn failover(&self, failover: &Failover) {
         if failover.stall {
-            counter!("quorate_stalls_total", "cause" => failover.cause.clone()).increment(1);
+            counter!("quorate_stalls_total", "cause" => failover.cause().as_str()).increment(1);
             return;
         }
         if failover.withdrawn {
-            counter!("quorate_failovers_aborted_total", "cause" => failover.cause.clone()).increment(1);
+            counter!("quorate_failovers_aborted_total", "cause" => failover.cause().as_str()).increment(1);
             return;
         }
-        counter!("quorate_failovers_total", "cause" => failover.cause.clone()).increment(1);
+        counter!("quorate_failovers_total", "cause" => failover.cause().as_str()).increment(1);
         let mut total = 0.0;
         for phase in &failover.phases {
             let seconds = float(phase.duration_us) / 1e6;
             total += seconds;
-            histogram!("quorate_failover_phase_seconds", "phase" => phase.name.clone()).record(seconds);
+            histogram!("quorate_failover_phase_seconds", "phase" => phase.name().as_str()).record(seconds);
         }
         histogram!("quorate_failover_seconds").record(total);
     }

@@ -11,7 +11,7 @@ use quorate_observer_core::observer::ObserverCore;
 use quorate_proto::control::{DiskSpace, LogIntegrity, ObserverInfo, Role};
 use quorate_proto::ids::{NodeId, PartitionNo, ReplicaId, Term};
 use quorate_proto::time::BootTime;
-use quorate_proto::v1;
+use quorate_proto::v1::{self, DiskState, LoadShedding, NodeHealth, NodeRole, NodeStatus, ReplicaState};
 
 use super::sees_topic;
 use crate::config::ObserverConfig;
@@ -94,18 +94,19 @@ fn describe_partition(
         // Without a fresh report, use the last index that the replica reported as flushed.
         let known = || core.view().flushed(partition.group, replica, node).map(|known| known.index);
         let index = latest.map(|s| s.report.last_index).or_else(known).unwrap_or_default();
+        let state = if partition.lost.contains(&replica) {
+            ReplicaState::Lost
+        } else {
+            state_of(core, node, latest, partition, now)
+        };
         v1::ReplicaDescription {
             node: node.get(),
             node_name: name_of(core, node),
             replica: replica.get(),
-            state: if partition.lost.contains(&replica) {
-                "lost".to_owned()
-            } else {
-                state_of(core, node, latest, partition, now).to_owned()
-            },
+            state: state.into(),
             last_index: index.get(),
             lag: last.map_or(0, |last| last.get().saturating_sub(index.get())),
-            disk: disk_of(core, node).to_owned(),
+            disk: disk_of(core, node).into(),
         }
     };
     let reported_term =
@@ -138,7 +139,7 @@ fn describe_partition(
         tiering: leading.and_then(|latest| latest.report.tiering.as_deref().cloned()),
         keys_since_us: leading.map_or(0, |latest| latest.report.keys.since.0),
         key_window_shortened: leading.is_some_and(|latest| latest.report.keys.shortened),
-        shed_priorities: leading.map(|latest| latest.report.overload.shed_priorities().to_owned()).unwrap_or_default(),
+        shed_priorities: leading.map_or(LoadShedding::Unknown, |latest| latest.report.overload.shedding()).into(),
     }
 }
 
@@ -148,19 +149,19 @@ fn state_of(
     latest: Option<&ReceivedReport>,
     partition: &Partition,
     now: BootTime,
-) -> &'static str {
+) -> ReplicaState {
     let live = core.directory().node(node).is_some_and(Node::is_live);
     let Some(latest) = latest.filter(|_| live) else {
-        return if !live || core.view().is_suspect(node, now) { "down" } else { "unknown" };
+        return if !live || core.view().is_suspect(node, now) { ReplicaState::Down } else { ReplicaState::Unknown };
     };
     match latest.report.role {
         // A deposed leader that has not learned of the newer term yet.
-        Role::Leader if partition.lease.is_some_and(|lease| lease.term > latest.report.term) => "unknown",
-        Role::Leader => "leader",
-        Role::Follower if latest.report.learner => "learner",
-        Role::Follower => "follower",
-        Role::Candidate => "candidate",
-        Role::Quarantined => "quarantined",
+        Role::Leader if partition.lease.is_some_and(|lease| lease.term > latest.report.term) => ReplicaState::Unknown,
+        Role::Leader => ReplicaState::Leader,
+        Role::Follower if latest.report.learner => ReplicaState::Learner,
+        Role::Follower => ReplicaState::Follower,
+        Role::Candidate => ReplicaState::Candidate,
+        Role::Quarantined => ReplicaState::Quarantined,
     }
 }
 
@@ -199,43 +200,36 @@ pub fn nodes(core: &ObserverCore, config: &ObserverConfig, now: BootTime) -> v1:
 
 fn observer(core: &ObserverCore, id: NodeId, info: Option<&ObserverInfo>, age: Duration) -> v1::NodeDescription {
     let health = match info {
-        Some(_) if age <= max_report_age(core) => "up",
-        Some(_) => "suspect",
-        None => "unknown",
+        Some(_) if age <= max_report_age(core) => NodeHealth::Up,
+        Some(_) => NodeHealth::Suspect,
+        None => NodeHealth::Unknown,
     };
     let integrity = info.map_or(LogIntegrity::Intact, |info| info.log_integrity);
-    let state = match core.leader() {
-        _ if health == "up" && integrity != LogIntegrity::Intact => integrity_text(integrity),
-        Some(leader) if leader == id && health == "up" => "leader",
-        _ if health == "up" => "follower",
-        _ => "",
+    let state = match integrity {
+        _ if health != NodeHealth::Up => NodeStatus::Unknown,
+        LogIntegrity::Intact if core.leader() == Some(id) => NodeStatus::Leader,
+        LogIntegrity::Intact => NodeStatus::Follower,
+        // These observers do not vote (protocol B2).
+        LogIntegrity::Suspect => NodeStatus::LogSuspect,
+        LogIntegrity::Lost => NodeStatus::LogLost,
+        LogIntegrity::Empty => NodeStatus::DiskEmpty,
     };
-    let disk = match info.filter(|_| health == "up") {
-        Some(info) if info.stalled => "disk stalled",
-        Some(info) if info.log_damaged => "disk failed",
-        Some(info) => disk_text(info.disk_space),
-        None => "",
+    let disk = match info.filter(|_| health == NodeHealth::Up) {
+        Some(info) if info.stalled => DiskState::Stalled,
+        Some(info) if info.log_damaged => DiskState::Failed,
+        Some(info) => disk_of_space(info.disk_space),
+        None => DiskState::Unknown,
     };
     v1::NodeDescription {
         id: id.get(),
-        role: "observer".to_owned(),
+        role: NodeRole::Observer.into(),
         pid: info.map_or(0, |i| i.pid),
         incarnation: info.map_or(0, |i| i.incarnation.get()),
         version: info.map(|i| i.version.clone()).unwrap_or_default(),
-        health: health.to_owned(),
-        state: state.to_owned(),
-        disk: disk.to_owned(),
+        health: health.into(),
+        state: state.into(),
+        disk: disk.into(),
         ..v1::NodeDescription::default()
-    }
-}
-
-/// Says why an observer does not vote (protocol B2).
-fn integrity_text(integrity: LogIntegrity) -> &'static str {
-    match integrity {
-        LogIntegrity::Intact => "",
-        LogIntegrity::Suspect => "no vote: log suspect",
-        LogIntegrity::Lost => "no vote: log lost",
-        LogIntegrity::Empty => "no vote: disk empty",
     }
 }
 
@@ -249,51 +243,53 @@ fn data_node(core: &ObserverCore, id: NodeId, node: &Node, now: BootTime) -> v1:
     let directory = core.directory();
     let view = core.view().node(id);
     let health = if !node.is_live() {
-        "dead"
+        NodeHealth::Dead
     } else if core.view().is_suspect(id, now) {
-        "suspect"
+        NodeHealth::Suspect
     } else if view.is_some_and(|v| v.session.is_some()) {
-        "up"
+        NodeHealth::Up
     } else {
-        "unknown"
+        NodeHealth::Unknown
     };
     let hosted = directory.partitions().values().filter(|p| p.replica_on(id).is_some());
     let led = hosted.clone().filter(|p| directory.leader_of(p.group).is_some_and(|(leader, _)| leader == id));
-    let states =
-        [(directory.scaling().is_leaving(id), "leaving"), (core.view().is_draining(directory, id), "draining")];
-    let state = states.into_iter().find_map(|(holds, state)| holds.then_some(state)).unwrap_or_default();
+    let states = [
+        (directory.scaling().is_leaving(id), NodeStatus::Leaving),
+        (core.view().is_draining(directory, id), NodeStatus::Draining),
+    ];
+    let state = states.into_iter().find_map(|(holds, state)| holds.then_some(state)).unwrap_or(NodeStatus::Active);
     v1::NodeDescription {
         id: id.get(),
         name: node.registration.name.clone(),
-        role: "server".to_owned(),
+        role: NodeRole::Server.into(),
         address: node.registration.address.clone(),
         pid: node.registration.pid,
         incarnation: node.registration.incarnation.get(),
-        health: health.to_owned(),
+        health: health.into(),
         leaders: u32::try_from(led.count()).unwrap_or(u32::MAX),
         replicas: u32::try_from(hosted.count()).unwrap_or(u32::MAX),
         version: node.registration.version.clone(),
-        state: state.to_owned(),
-        disk: disk_of(core, id).to_owned(),
+        state: state.into(),
+        disk: disk_of(core, id).into(),
         fault_domain: node.registration.fault_domain.clone(),
     }
 }
 
-/// The problem that a data node last reported about its disk, or an empty string.
-fn disk_of(core: &ObserverCore, node: NodeId) -> &'static str {
+/// What a data node last reported about its disk.
+fn disk_of(core: &ObserverCore, node: NodeId) -> DiskState {
     match core.view().node(node) {
-        Some(view) if !view.disk_ok && view.wal_age <= core.timing().wal_stall => "disk failed",
-        Some(view) if !view.disk_healthy(core.timing()) => "disk stalled",
-        Some(view) => disk_text(view.disk_space),
-        None => "",
+        Some(view) if !view.disk_ok && view.wal_age <= core.timing().wal_stall => DiskState::Failed,
+        Some(view) if !view.disk_healthy(core.timing()) => DiskState::Stalled,
+        Some(view) => disk_of_space(view.disk_space),
+        None => DiskState::Unknown,
     }
 }
 
-fn disk_text(disk_space: DiskSpace) -> &'static str {
+fn disk_of_space(disk_space: DiskSpace) -> DiskState {
     match disk_space {
-        DiskSpace::Sufficient => "",
-        DiskSpace::Low => "disk nearly full",
-        DiskSpace::Full => "disk full",
+        DiskSpace::Sufficient => DiskState::Healthy,
+        DiskSpace::Low => DiskState::NearlyFull,
+        DiskSpace::Full => DiskState::Full,
     }
 }
 

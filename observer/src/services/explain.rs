@@ -81,8 +81,8 @@ fn to_wire(topic: String, partition: PartitionNo, why: Explanation) -> v1::Expla
     v1::Explanation {
         topic,
         partition: partition.get(),
-        state: why.state.to_string(),
-        cause: why.cause.map(|cause| cause.to_string()).unwrap_or_default(),
+        state: v1::PartitionState::from(why.state).into(),
+        cause: why.cause.map(|cause| v1::FailoverCause::from(cause).into()),
         serving: why.state.is_serving(),
         leader: why.leader.unwrap_or_default(),
         since_ms: why.since.map_or(-1, |duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)),

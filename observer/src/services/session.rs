@@ -126,7 +126,7 @@ async fn handle_exit_notice(core: &CoreHandle, request: ExitNoticeRequest) -> Op
         Err(error) => return Some(answer(Some(error.to_string()))),
     };
     if cluster != core.config.cluster() {
-        let text = format!("{}: this is cluster {}", Reason::ClusterMismatch.as_str_name(), core.config.cluster());
+        let text = format!("{}: this is cluster {}", Reason::ClusterMismatch.as_str(), core.config.cluster());
         return Some(answer(Some(text)));
     }
     let notice = notice?;

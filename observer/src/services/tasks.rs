@@ -7,7 +7,7 @@ use quorate_proto::access::{Resource, Right};
 use quorate_proto::control::ChangePhase;
 use quorate_proto::ids::{NodeId, ReplicaId, TaskId};
 use quorate_proto::time::BootTime;
-use quorate_proto::v1;
+use quorate_proto::v1::{self, TaskKind, TaskState};
 
 /// The newest `limit` tasks that the caller may describe, newest last. A rebalance has a move for every replica, so the
 /// finished moves are left out.
@@ -40,15 +40,15 @@ pub fn newest_scaling(core: &ObserverCore) -> Option<v1::TaskDescription> {
 fn describe_scaling(core: &ObserverCore, task: &ScalingTask) -> v1::TaskDescription {
     let running = task.ended_at.is_none();
     let state = match (running, task.cancelled) {
-        (true, _) => "running",
-        (false, true) => "cancelled",
-        (false, false) => "done",
+        (true, _) => TaskState::Running,
+        (false, true) => TaskState::Cancelled,
+        (false, false) => TaskState::Done,
     };
     v1::TaskDescription {
         id: task.id.get(),
-        kind: if task.leaving.is_empty() { "rebalance" } else { "remove_nodes" }.to_owned(),
+        kind: if task.leaving.is_empty() { TaskKind::Rebalance } else { TaskKind::RemoveNodes }.into(),
         subject: core.directory().scaling_subject(&task.leaving),
-        state: state.to_owned(),
+        state: state.into(),
         reason: "an operator asked for it".to_owned(),
         waits_for: core.scaling_waits_for().filter(|_| running).unwrap_or_default().to_owned(),
         cancel_reason: if task.cancelled { "an operator cancelled it" } else { "" }.to_owned(),
@@ -77,17 +77,17 @@ fn describe(core: &ObserverCore, task: &Task, now: BootTime) -> v1::TaskDescript
     let leader = directory.leader_of(task.group);
     let running = task.ended_at.is_none();
     let state = match (running, task.phase) {
-        (true, ChangePhase::Learn) => "learning",
-        (true, ChangePhase::Promote) => "promoting",
-        (true, ChangePhase::Cancel) => "cancelling",
-        (false, ChangePhase::Promote) => "done",
-        (false, _) => "cancelled",
+        (true, ChangePhase::Learn) => TaskState::Learning,
+        (true, ChangePhase::Promote) => TaskState::Promoting,
+        (true, ChangePhase::Cancel) => TaskState::Cancelling,
+        (false, ChangePhase::Promote) => TaskState::Done,
+        (false, _) => TaskState::Cancelled,
     };
     v1::TaskDescription {
         id: task.id.get(),
-        kind: "replace_replica".to_owned(),
+        kind: TaskKind::ReplaceReplica.into(),
         subject: directory.label(task.group),
-        state: state.to_owned(),
+        state: state.into(),
         reason: task.reason.clone(),
         add_replica: task.add.0.get(),
         to_node: directory.node_name(task.add.1),

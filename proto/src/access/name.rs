@@ -62,6 +62,7 @@ pub fn is_anonymous(principal: &[u8]) -> bool {
     principal.is_empty() || principal.starts_with(ANONYMOUS.as_bytes())
 }
 
+#[doc(hidden)]
 impl Principal {
     /// The holder of a recovery certificate. It has every right, whatever the policy says.
     #[must_use]

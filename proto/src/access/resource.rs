@@ -9,6 +9,7 @@ use crate::names::{TopicName, DEFAULT_NAMESPACE};
 
 /// The kind of a resource or pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum ResourceKind {
     /// The cluster as a whole.
     Cluster,
@@ -196,6 +197,7 @@ impl ResourcePattern {
 
     /// Whether the resource is of this kind and has a matching name.
     #[must_use]
+    #[doc(hidden)]
     pub fn matches(&self, resource: Resource<'_>) -> bool {
         let (namespace, name) = match resource.kind() {
             kind if kind != self.kind => return false,

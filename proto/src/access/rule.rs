@@ -7,6 +7,7 @@ use super::{dead_letter_group, BadAccessInput, Resource, ResourceKind, ResourceP
 
 /// What a rule allows. Every right implies `Describe` on the same resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum Right {
     /// Read metadata. On the cluster, this covers the metrics and all topics and groups, but no records.
     Describe,
@@ -24,6 +25,7 @@ pub enum Right {
 
 impl Right {
     /// All rights.
+    #[doc(hidden)]
     pub const ALL: [Self; 6] = [Self::Describe, Self::Publish, Self::Consume, Self::Manage, Self::Operate, Self::Admin];
 
     /// The name in commands and messages.
@@ -43,6 +45,7 @@ impl Right {
     ///
     /// # Errors
     /// It does not. The error lists the rights that do.
+    #[doc(hidden)]
     pub fn check_applies_to(self, kind: ResourceKind) -> Result<(), BadAccessInput> {
         let action = match (kind, self) {
             (_, Self::Describe)
@@ -114,6 +117,7 @@ impl AclRule {
 
     /// Whether the rule gives its holder `right` on `resource`, directly or by implication.
     #[must_use]
+    #[doc(hidden)]
     pub fn allows(&self, right: Right, resource: Resource<'_>) -> bool {
         if self.right == Right::Admin {
             return true;

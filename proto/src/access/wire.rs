@@ -28,6 +28,7 @@ redacted_debug!(v1::CreateUserRequest, user);
 redacted_debug!(v1::SetPasswordRequest, user);
 redacted_debug!(internal::ScramVerifier);
 
+#[doc(hidden)]
 impl From<Right> for v1::Right {
     fn from(right: Right) -> Self {
         match right {
@@ -41,6 +42,7 @@ impl From<Right> for v1::Right {
     }
 }
 
+#[doc(hidden)]
 impl TryFrom<v1::Right> for Right {
     type Error = BadAccessInput;
 
@@ -49,6 +51,7 @@ impl TryFrom<v1::Right> for Right {
     }
 }
 
+#[doc(hidden)]
 impl From<ResourceKind> for v1::ResourceKind {
     fn from(kind: ResourceKind) -> Self {
         match kind {
@@ -80,12 +83,14 @@ impl<'a> TryFrom<&'a v1::Resource> for Resource<'a> {
     }
 }
 
+#[doc(hidden)]
 impl From<&ResourcePattern> for v1::Resource {
     fn from(pattern: &ResourcePattern) -> Self {
         Self { kind: v1::ResourceKind::from(pattern.kind()).into(), name: pattern.pattern() }
     }
 }
 
+#[doc(hidden)]
 impl TryFrom<&v1::Resource> for ResourcePattern {
     type Error = BadAccessInput;
 
@@ -98,6 +103,7 @@ impl TryFrom<&v1::Resource> for ResourcePattern {
     }
 }
 
+#[doc(hidden)]
 impl From<&AclRule> for v1::AclRule {
     fn from(rule: &AclRule) -> Self {
         let (subject, right) = (rule.subject().to_string(), v1::Right::from(rule.right()).into());
@@ -105,6 +111,7 @@ impl From<&AclRule> for v1::AclRule {
     }
 }
 
+#[doc(hidden)]
 impl TryFrom<v1::AclRule> for AclRule {
     type Error = BadAccessInput;
 

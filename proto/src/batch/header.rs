@@ -63,6 +63,7 @@ pub struct SchemaId(pub u32);
 
 /// How the records section is compressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum Codec {
     /// Uncompressed.
     #[default]
@@ -114,6 +115,7 @@ pub enum Priority {
     Core,
 }
 
+#[doc(hidden)]
 impl Priority {
     /// The number in the binary formats and in protobuf.
     #[must_use]
@@ -147,6 +149,7 @@ impl Priority {
     }
 }
 
+#[doc(hidden)]
 impl From<v1::Priority> for Priority {
     fn from(priority: v1::Priority) -> Self {
         match priority {
@@ -157,6 +160,7 @@ impl From<v1::Priority> for Priority {
     }
 }
 
+#[doc(hidden)]
 impl From<Priority> for v1::Priority {
     fn from(priority: Priority) -> Self {
         match priority {

@@ -1,6 +1,7 @@
 //! The load-shedding level that a leader reports.
 
 use crate::batch::Priority;
+use crate::enums::LoadShedding;
 
 /// The highest priority that a leader sheds because its log is behind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,14 +39,20 @@ impl OverloadLevel {
         (priority.rank() as u32) < self.number()
     }
 
+    /// The level as clients see it.
+    #[must_use]
+    pub const fn shedding(self) -> LoadShedding {
+        match self {
+            Self::None => LoadShedding::None,
+            Self::Low => LoadShedding::Low,
+            Self::Normal => LoadShedding::LowAndNormal,
+            Self::Core => LoadShedding::All,
+        }
+    }
+
     /// Describes the shed priorities for humans. Empty if there are none.
     #[must_use]
-    pub const fn shed_priorities(self) -> &'static str {
-        match self {
-            Self::None => "",
-            Self::Low => "low priority",
-            Self::Normal => "low and normal priority",
-            Self::Core => "everything",
-        }
+    pub fn shed_priorities(self) -> &'static str {
+        self.shedding().refused().unwrap_or_default()
     }
 }

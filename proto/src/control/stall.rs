@@ -1,5 +1,6 @@
 //! Periods in which a leader acknowledged nothing although publishes were waiting.
 
+use crate::enums::FailoverCause;
 use crate::ids::Term;
 use crate::time::BootTime;
 
@@ -20,14 +21,14 @@ impl StallCause {
     /// Every cause, in the order of its number on the wire.
     pub const ALL: [Self; 4] = [Self::Commit, Self::Overloaded, Self::Fenced, Self::StorageFull];
 
-    /// The name in outage records.
+    /// The cause in outage records.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub const fn recorded(self) -> FailoverCause {
         match self {
-            Self::Commit => "commit_stall",
-            Self::Overloaded => "overloaded",
-            Self::Fenced => "fenced",
-            Self::StorageFull => "storage_full",
+            Self::Commit => FailoverCause::CommitStall,
+            Self::Overloaded => FailoverCause::Overloaded,
+            Self::Fenced => FailoverCause::Fenced,
+            Self::StorageFull => FailoverCause::StorageFull,
         }
     }
 }

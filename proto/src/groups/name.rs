@@ -16,6 +16,7 @@ pub struct GroupName(Arc<str>);
 
 /// The name of a group or of a member is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum BadName {
     /// The start of an invalid group name.
     #[error("{0:?} is not a valid group name")]
@@ -38,12 +39,14 @@ impl From<BadName> for Refusal {
 impl GroupName {
     /// In a dead-letter topic, the offsets stored under this name say which dead letters have been retried or
     /// discarded. It is not a valid group name, so no member can join it. Its commits need no claim.
+    #[doc(hidden)]
     pub const DEAD_LETTER_CURSOR: &'static str = "_dlq";
 
     /// Parses a group name, or [`Self::DEAD_LETTER_CURSOR`].
     ///
     /// # Errors
     /// The text is neither.
+    #[doc(hidden)]
     pub fn parse_or_cursor(text: &str) -> Result<Self, BadName> {
         if text == Self::DEAD_LETTER_CURSOR {
             Ok(Self(text.into()))

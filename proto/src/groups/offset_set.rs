@@ -77,12 +77,14 @@ impl OffsetSet {
 
     /// The ranges as protobuf.
     #[must_use]
+    #[doc(hidden)]
     pub fn to_wire(&self) -> Vec<OffsetRange> {
         self.ranges().map(|range| OffsetRange { start: range.start.get(), end: range.end.get() }).collect()
     }
 
     /// The union of protobuf ranges.
     #[must_use]
+    #[doc(hidden)]
     pub fn from_wire(ranges: &[OffsetRange]) -> Self {
         let mut set = Self::default();
         ranges.iter().for_each(|range| set.insert_range(Offset(range.start)..Offset(range.end)));

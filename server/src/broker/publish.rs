@@ -191,8 +191,9 @@ fn check_partition(batch: &BatchView, view: &PartitionView) -> Result<(), Refusa
         if let Some(right) = idempotency_key.and_then(by_keys).filter(|right| *right != partition) {
             let what = format!("record {position} of the batch has an idempotency key, and belongs to {right}");
             let action = format!("send it to {right}; no record of this batch was stored");
-            let refusal = Refusal::new(Reason::WrongPartition, what, view.subject(), action);
-            return Err(Refusal { expected_partition: Some(right), ..refusal });
+            let mut refusal = Refusal::new(Reason::WrongPartition, what, view.subject(), action);
+            refusal.expected_partition = Some(right);
+            return Err(refusal);
         }
     }
     Ok(())

@@ -87,7 +87,7 @@ async fn run_trials(
 fn summarise(samples: &[Sample]) -> FailoverFigures {
     let mut phases: BTreeMap<String, Vec<f64>> = BTreeMap::new();
     for phase in samples.iter().flat_map(|sample| &sample.record).flat_map(|record| &record.phases) {
-        phases.entry(phase.name.clone()).or_default().push(ms(Duration::from_micros(phase.duration_us)));
+        phases.entry(phase.name().to_string()).or_default().push(ms(Duration::from_micros(phase.duration_us)));
     }
     FailoverFigures {
         gap_ms: Percentiles::new(samples.iter().map(|sample| ms(sample.gap)).collect()),

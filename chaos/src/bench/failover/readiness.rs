@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures::future::{join_all, try_join_all};
-use quorate_client::PartitionNo;
-use quorate_proto::v1::{NodeDescription, PartitionDescription};
+use quorate_client::admin::{NodeDescription, NodeRole, NodeStatus, PartitionDescription};
 
 use super::settings::{FailoverSettings, Fault};
 use crate::bench::harness::{Harness, ProgressFn};
@@ -35,7 +34,7 @@ pub(super) struct Baseline {
 impl Baseline {
     /// The node that leads partition 0. It leads all the others too if the fault moves leaders.
     pub(super) fn leader(&self) -> u64 {
-        self.partitions.first().map_or(0, |partition| partition.leader_node)
+        self.partitions.first().map_or(0, PartitionDescription::leader_id)
     }
 }
 
@@ -87,7 +86,7 @@ impl<'a> Readiness<'a> {
             let partitions = self.wait_until_healthy().await?;
             let nodes = self.bench.view.nodes().await?;
             let observer_leaders =
-                nodes.iter().filter(|node| node.role == "observer" && node.state == "leader").count();
+                nodes.iter().filter(|node| node.role == NodeRole::Observer && node.state == NodeStatus::Leader).count();
             // The observers may still list a process that was just killed.
             let stale = fault.kills() && nodes.iter().any(|node| node.pid != 0 && !ProcessId(node.pid).is_alive());
             if observer_leaders == 1 && !stale && self.acks_are_steady().await {
@@ -128,7 +127,7 @@ impl<'a> Readiness<'a> {
             let partitions = try_join_all(numbers.map(|number| self.bench.view.partition(topic, number))).await?;
             let mut leaders: BTreeMap<u64, usize> = BTreeMap::new();
             for partition in &partitions {
-                *leaders.entry(partition.leader_node).or_default() += 1;
+                *leaders.entry(partition.leader_id()).or_default() += 1;
             }
             if leaders.len() == 1 && !leaders.contains_key(&0) {
                 return Ok(());
@@ -139,10 +138,9 @@ impl<'a> Readiness<'a> {
             let eligible = leaders.iter().filter(|(node, _)| **node != 0 && self.cooled_down(**node, HANDOFF_COOLDOWN));
             if let Some((node, _)) = eligible.max_by_key(|(_, count)| **count) {
                 let to = node.to_string();
-                let elsewhere = partitions.iter().filter(|partition| partition.leader_node != *node);
+                let elsewhere = partitions.iter().filter(|partition| partition.leader_id() != *node);
                 // The next iteration retries a handoff that is refused.
-                join_all(elsewhere.map(|partition| admin.handoff(topic, PartitionNo(partition.partition), &to, false)))
-                    .await;
+                join_all(elsewhere.map(|partition| admin.handoff(topic, partition.partition, &to))).await;
             }
             tokio::time::sleep(POLL * 4).await;
         }
@@ -153,11 +151,11 @@ impl<'a> Readiness<'a> {
         let mut announced = false;
         loop {
             let partition = self.bench.view.wait_healthy(&self.bench.topic, 0).await?;
-            let mut nodes: Vec<u64> = partition.replicas.iter().map(|replica| replica.node).collect();
+            let mut nodes: Vec<u64> = partition.replicas.iter().map(|replica| replica.node.get()).collect();
             if nodes.len() < 2 {
                 return Err(Error::new("the partition has no follower to hand off to"));
             }
-            let leader = nodes.iter().position(|node| *node == partition.leader_node).unwrap_or_default();
+            let leader = nodes.iter().position(|node| *node == partition.leader_id()).unwrap_or_default();
             nodes.rotate_left(leader);
             if let Some(node) = nodes[1..].iter().find(|node| self.cooled_down(**node, HANDOFF_COOLDOWN)) {
                 return Ok(*node);

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use quorate_client::{PartitionNo, Reason};
+use quorate_client::admin::{NodeRole, NodeStatus};
+use quorate_client::Reason;
 use quorate_proto::v1::Failover;
 
 use super::readiness::Baseline;
@@ -70,7 +71,7 @@ impl Trial<'_> {
         let fault = self.settings.fault;
         let injection = UndoOnDrop(self.injection().await?);
         for before in &self.baseline.partitions {
-            let now = self.bench.view.partition(&self.bench.topic, before.partition).await?;
+            let now = self.bench.view.partition(&self.bench.topic, before.partition.get()).await?;
             if (now.leader_node, now.term) != (before.leader_node, before.term) {
                 (self.progress)("discarded: a leader moved before the fault");
                 return Ok(None);
@@ -107,17 +108,18 @@ impl Trial<'_> {
         Ok(match self.settings.fault {
             Fault::Kill => Injection::Kill(vec![node().await?]),
             Fault::KillWithSupervisor => Injection::Kill(vec![view.supervisor(leader).await?, node().await?]),
-            Fault::KillWithObserverLeader => Injection::Kill(vec![node().await?, self.observer("leader")?]),
-            Fault::ObserverLeader => Injection::Kill(vec![self.observer("leader")?]),
-            Fault::Observer => Injection::Kill(vec![self.observer("follower")?]),
+            Fault::KillWithObserverLeader => Injection::Kill(vec![node().await?, self.observer(NodeStatus::Leader)?]),
+            Fault::ObserverLeader => Injection::Kill(vec![self.observer(NodeStatus::Leader)?]),
+            Fault::Observer => Injection::Kill(vec![self.observer(NodeStatus::Follower)?]),
             Fault::Pause => Injection::Pause(vec![view.supervisor(leader).await?, node().await?]),
             Fault::Handoff => Injection::Kill(Vec::new()),
         })
     }
 
     /// The process of an observer in this Raft state.
-    fn observer(&self, state: &str) -> Result<ProcessId, Error> {
-        let observers = self.baseline.nodes.iter().filter(|node| node.role == "observer" && node.state == state);
+    fn observer(&self, state: NodeStatus) -> Result<ProcessId, Error> {
+        let observers =
+            self.baseline.nodes.iter().filter(|node| node.role == NodeRole::Observer && node.state == state);
         let pid = observers.map(|node| ProcessId(node.pid)).find(|pid| pid.0 != 0);
         pid.filter(|pid| pid.runs_subcommand("observer"))
             .ok_or_else(|| Error::new(format!("no observer {state} runs on this host")))
@@ -127,7 +129,7 @@ impl Trial<'_> {
     async fn hand_off(&self, target: u64) -> HandoffResult {
         let (admin, to, started) = (self.bench.client.admin(), target.to_string(), Instant::now());
         let requests = self.baseline.partitions.iter().map(|partition| async {
-            let answer = admin.handoff(&self.bench.topic, PartitionNo(partition.partition), &to, false).await;
+            let answer = admin.handoff(&self.bench.topic, partition.partition, &to).await;
             answer.err().map(|refusal| (refusal, started.elapsed()))
         });
         let mut result = HandoffResult::Completed;
@@ -192,7 +194,7 @@ impl Trial<'_> {
 
     /// The observers' newest failover records, oldest first.
     async fn records(&self) -> Result<Vec<Failover>, Error> {
-        Ok(self.bench.client.admin().list_failovers(MAX_RECORDS).await?.failovers)
+        Ok(self.bench.client.admin().unstable().list_failovers(MAX_RECORDS).await?.failovers)
     }
 }
 

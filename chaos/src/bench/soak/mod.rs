@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 pub use pause::{Pause, SlowWal};
-use quorate_client::{PartitionNo, Retention, StartAt};
+use quorate_client::{PartitionNo, StartAt};
+use quorate_proto::control::Retention;
 pub use resources::ProcessResources;
 use sampler::Sampler;
 pub use sampler::{Bucket, ProcessSample};
@@ -109,7 +110,7 @@ pub async fn soak(
     let reached_end = group.finish(&bench, &mut report).await;
     drop(tracker);
     let stats = run.finish().await?;
-    let mut failovers = match bench.client.admin().list_failovers(FAILOVER_RECORDS_MAX).await {
+    let mut failovers = match bench.client.admin().unstable().list_failovers(FAILOVER_RECORDS_MAX).await {
         Ok(list) => list.failovers,
         Err(refusal) => {
             report.findings.push(format!("cannot list the failovers: {refusal}"));

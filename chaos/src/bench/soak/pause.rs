@@ -121,7 +121,7 @@ fn describe(record: &Failover) -> String {
         (false, true) => "withdrawn failover".to_owned(),
         (false, false) => format!("failover from node {} to {}", record.old_leader_node, record.new_leader_node),
     };
-    format!("{what} of partition {} ({}, {} ms)", record.partition, record.cause, ms(slo::total(record)))
+    format!("{what} of partition {} ({}, {} ms)", record.partition, record.cause(), ms(slo::total(record)))
 }
 
 /// A sample covers the time since the previous one, so the first sample after the pause counts too.
@@ -136,6 +136,8 @@ fn slow_wal(node: &ProcessResources, gap: &Gap) -> SlowWal {
 
 #[cfg(test)]
 mod tests {
+    use quorate_client::admin::FailoverCause;
+
     use super::*;
 
     fn gap(from: u64, to: u64) -> Gap {
@@ -149,7 +151,8 @@ mod tests {
             let slowest_flush = Some(Bucket { above_ms, at_most_ms });
             ProcessSample { second: second.into(), slowest_flush, ..ProcessSample::default() }
         };
-        let stall = Failover { at_us: 20_000_000, stall: true, cause: "fenced".to_owned(), ..Failover::default() };
+        let stall =
+            Failover { at_us: 20_000_000, stall: true, cause: FailoverCause::Fenced.into(), ..Failover::default() };
         let evidence = Evidence {
             started_at: Timestamp::UNIX_EPOCH,
             failovers: vec![stall],

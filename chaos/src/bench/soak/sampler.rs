@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use quorate_client::admin::NodeRole;
 use quorate_client::Channel;
 use quorate_proto::v1::replica_client::ReplicaClient;
 use quorate_proto::v1::MetricsRequest;
@@ -91,7 +92,7 @@ impl Sampler {
     pub(super) async fn connect(bench: &Harness) -> Result<Self, Error> {
         let mut sources = Vec::new();
         for node in bench.view.nodes().await? {
-            let channel = (node.role == "server").then(|| bench.client.security().channel(&node.address).ok());
+            let channel = (node.role == NodeRole::Server).then(|| bench.client.security().channel(&node.address).ok());
             let replica = channel.flatten().map(ReplicaClient::new);
             sources.push(Source { name: node.name, replica, ..Source::default() });
         }

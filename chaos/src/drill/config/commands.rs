@@ -6,7 +6,7 @@ use std::io::{Read, Seek};
 use std::process::Stdio;
 use std::time::Duration;
 
-use quorate_proto::v1::NodeDescription;
+use quorate_client::admin::NodeDescription;
 use rustix::process::{kill_process_group, Pid, Signal};
 use serde::{Deserialize, Serialize};
 
@@ -76,7 +76,7 @@ pub struct Host {
 impl From<&NodeDescription> for Host {
     fn from(node: &NodeDescription) -> Self {
         let NodeDescription { name, role, id, address, pid, .. } = node.clone();
-        Self { name, role, id, address, pid }
+        Self { name, role: role.to_string(), id: id.get(), address, pid }
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, PartitionNo, Reason, Retention};
+use quorate_client::admin::{PartitionDescription, TopicOptions, TopicSpec};
+use quorate_client::{Client, NodeId, Reason};
 use quorate_proto::limits::KEYS_MIN_FLOOR;
-use quorate_proto::v1::PartitionDescription;
 
 use super::topology::{summarise, Topology};
 use super::Runner;
@@ -20,8 +20,8 @@ const POLL: Duration = Duration::from_millis(200);
 
 /// Creates one of the drills' own topics unless it exists, and waits until this client has its routes.
 pub(super) async fn ensure_topic(client: &Client, topic: &str, partitions: u32) -> Result<(), Error> {
-    let retention = Retention { age: Some(RETENTION), keys: Some(KEYS_MIN_FLOOR), ..Retention::default() };
-    match client.admin().create_topic_with_retention(topic, partitions, retention).await {
+    let options = TopicOptions::new().retention_age(Some(RETENTION)).keys_min(KEYS_MIN_FLOOR);
+    match client.admin().create_topic(TopicSpec::new(topic).partitions(partitions).options(options)).await {
         Err(refusal) if refusal.reason != Reason::AlreadyExists => return Err(refusal.into()),
         _ => {}
     }
@@ -42,8 +42,8 @@ pub(super) async fn prepare(runner: &Runner<'_>, client: &Client, partitions: u3
         let canary: Vec<&PartitionDescription> = topology.partitions_of(&topic).collect();
         let mut problems = topology.problems();
         if problems.is_empty() && !canary.is_empty() {
-            let led_by = |node: u64| canary.iter().filter(|partition| partition.leader_node == node).count();
-            let idle = topology.data_nodes().find(|node| led_by(node.id) == 0);
+            let led_by = |node: Option<NodeId>| canary.iter().filter(|partition| partition.leader_node == node).count();
+            let idle = topology.data_nodes().find(|node| led_by(Some(node.id)) == 0);
             let spare = canary.iter().filter(|partition| led_by(partition.leader_node) > 1);
             let hosts = |partition: &PartitionDescription, node| partition.replicas.iter().any(|r| r.node == node);
             let spare = idle.and_then(|node| spare.max_by_key(|partition| hosts(partition, node.id)));
@@ -51,9 +51,9 @@ pub(super) async fn prepare(runner: &Runner<'_>, client: &Client, partitions: u3
             if !std::mem::replace(&mut announced, true) {
                 (runner.progress)(&format!("moving a canary leader to {} (up to 30 s after a fault)", node.name));
             }
-            let (admin, number) = (client.admin(), PartitionNo(partition.partition));
+            let (admin, number) = (client.admin(), partition.partition);
             if hosts(partition, node.id) {
-                problems.extend(admin.handoff(&topic, number, &node.name, false).await.err().map(|e| e.to_string()));
+                problems.extend(admin.handoff(&topic, number, &node.name).await.err().map(|e| e.to_string()));
             } else {
                 // Fault domains decide which replica may move there; the observers refuse the others.
                 for replica in &partition.replicas {

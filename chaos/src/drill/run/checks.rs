@@ -1,8 +1,8 @@
 //! After the faults: read the canary back, and check that all partitions serve and that their replicas agree.
 
 use futures::stream::{self, StreamExt};
-use quorate_client::{Client, PartitionNo, StartAt};
-use quorate_proto::v1::PartitionDescription;
+use quorate_client::admin::PartitionDescription;
+use quorate_client::{Client, StartAt};
 
 use super::topology::{summarise, Topology};
 use super::{canary, cluster_lock, Runner};
@@ -52,7 +52,7 @@ pub(super) async fn check_partitions(runner: &Runner<'_>, client: &Client) -> Re
     let mut results = results.buffered(CONCURRENCY);
     while let Some((partition, result)) = results.next().await {
         runner.check_interrupt()?;
-        let name = format!("{}/{}", partition.topic, partition.partition);
+        let name = format!("{}/{}", partition.topic, partition.partition.get());
         match result {
             Finding::Agrees { bytes_read } => bytes += bytes_read,
             Finding::NotServing(error) => {
@@ -82,7 +82,7 @@ enum Finding {
 
 async fn examine(client: &Client, partition: &PartitionDescription) -> Finding {
     // A linearizable read: only a leader with a lease and a majority answers it.
-    match client.list_offset(&partition.topic, PartitionNo(partition.partition), StartAt::Latest).await {
+    match client.list_offset(&partition.topic, partition.partition, StartAt::Latest).await {
         Ok(end) => match compare_newest(client, partition, end.get()).await {
             Ok(bytes_read) => Finding::Agrees { bytes_read },
             Err(error) => Finding::Differs(error),
@@ -104,7 +104,7 @@ pub(super) fn group_deleted(group: &str, result: Result<(), Error>) -> Check {
 
 /// The ID of the newest failover on record.
 pub(super) async fn newest_failover(client: &Client) -> Result<u64, Error> {
-    Ok(client.admin().list_failovers(1).await?.failovers.last().map_or(0, |failover| failover.id))
+    Ok(client.admin().unstable().list_failovers(1).await?.failovers.last().map_or(0, |failover| failover.id))
 }
 
 /// The failovers of `topic` after the one with ID `after`.
@@ -114,15 +114,17 @@ pub(super) async fn failovers(
     topic: &str,
     after: u64,
 ) -> Result<Vec<Failover>, Error> {
-    let all = client.admin().list_failovers(MAX_FAILOVERS).await?.failovers.into_iter();
+    let all = client.admin().unstable().list_failovers(MAX_FAILOVERS).await?.failovers.into_iter();
     let ours = all.filter(|failover| failover.id > after && failover.topic == topic && !failover.withdrawn);
-    let phase =
-        |phase: quorate_proto::v1::Phase| Phase { name: phase.name, duration_ms: phase.duration_us as f64 / 1e3 };
+    let phase = |phase: quorate_proto::v1::Phase| Phase {
+        name: phase.name().to_string(),
+        duration_ms: phase.duration_us as f64 / 1e3,
+    };
     let convert = |failover: quorate_proto::v1::Failover| Failover {
         partition: failover.partition,
         from: topology.data_node_name(failover.old_leader_node),
         to: topology.data_node_name(failover.new_leader_node),
-        cause: failover.cause,
+        cause: failover.cause().to_string(),
         phases: failover.phases.into_iter().map(phase).collect(),
     };
     Ok(ours.map(convert).collect())

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use quorate_client::admin::{ExplainReport, PartitionState};
 use quorate_client::Client;
-use quorate_proto::v1::ExplainResponse;
 
 use super::measurements::AckLog;
 use super::topology::summarise;
@@ -34,11 +34,13 @@ pub(super) struct WhySample {
 
 impl WhySample {
     /// `None` if the observer did not know the topic's partitions.
-    pub(super) fn new(call: Range<Duration>, answer: &ExplainResponse) -> Option<Self> {
-        let unhealthy =
-            answer.explanations.iter().filter(|explanation| !explanation.serving || explanation.state == "slow");
+    pub(super) fn new(call: Range<Duration>, answer: &ExplainReport) -> Option<Self> {
+        let unhealthy = answer
+            .explanations
+            .iter()
+            .filter(|explanation| !explanation.serving || explanation.state == PartitionState::Slow);
         (answer.partitions > 0)
-            .then(|| Self { call, unhealthy: unhealthy.map(|explanation| explanation.partition).collect() })
+            .then(|| Self { call, unhealthy: unhealthy.map(|explanation| explanation.partition.get()).collect() })
     }
 }
 
@@ -72,7 +74,7 @@ pub(super) fn compare_why(log: &AckLog<'_>, samples: &[WhySample], majority_lost
 pub(super) async fn compare_slo(client: &Client, topic: &str, after: u64, log: &AckLog<'_>) -> Check {
     let started = Instant::now();
     loop {
-        let result = match client.admin().list_failovers(super::checks::MAX_FAILOVERS).await {
+        let result = match client.admin().unstable().list_failovers(super::checks::MAX_FAILOVERS).await {
             Ok(list) => {
                 let records = list.failovers.iter().filter(|record| record.id > after && record.topic == topic);
                 judge_slo(log, &outages(records))

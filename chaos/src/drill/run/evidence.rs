@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use quorate_proto::v1::NodeDescription;
+use quorate_client::admin::NodeDescription;
 
 use super::consumers::Victim;
 use super::monitor::{Change, Monitor};

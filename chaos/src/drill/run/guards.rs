@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
+use quorate_client::admin::NodeDescription;
 use quorate_client::Client;
-use quorate_proto::v1::NodeDescription;
 use rand::rngs::StdRng;
 use rand::SeedableRng;
 

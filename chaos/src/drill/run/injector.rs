@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::v1::NodeDescription;
+use quorate_client::admin::NodeDescription;
 
 use super::journal::{Journal, Undo};
 use super::topology::is_observer;
@@ -87,7 +87,8 @@ impl<'a> Injector<'a> {
         let processes = victims.iter().map(local_processes).collect::<Result<Vec<_>, _>>()?;
         let nodes: Vec<ProcessId> = processes.iter().filter_map(|host| host.last().copied()).collect();
         let hosts = processes.concat();
-        let on_each = |injection: &dyn Fn(u64) -> Injection| victims.iter().map(|node| injection(node.id)).collect();
+        let on_each =
+            |injection: &dyn Fn(u64) -> Injection| victims.iter().map(|node| injection(node.id.get())).collect();
         let impair = |impairment: Impairment| on_each(&|id| Injection::Impair(id, Impairment { seed, ..impairment }));
         let unimpaired = Impairment::default();
         // `quorate dev` restarts what dies. Pausing it keeps the victims down until the fault is undone.
@@ -119,7 +120,7 @@ impl<'a> Injector<'a> {
             while hosts.iter().any(|process| process.is_alive()) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            victims.iter().try_for_each(|node| self.apply(Injection::WipeDisk(node.id)))?;
+            victims.iter().try_for_each(|node| self.apply(Injection::WipeDisk(node.id.get())))?;
         }
         Ok(())
     }
@@ -173,7 +174,7 @@ fn cut_of(direction: Option<Direction>) -> Cut {
 /// The processes of a node on this machine: a data node's supervisor, then the node itself.
 fn local_processes(node: &NodeDescription) -> Result<Vec<ProcessId>, Error> {
     let process = ProcessId(node.pid);
-    if !process.runs_subcommand(&node.role) {
+    if !process.runs_subcommand(node.role.as_str()) {
         return Err(Error::new(format!("{} does not run on this machine", node.name)));
     }
     if is_observer(node) {

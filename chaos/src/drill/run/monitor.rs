@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
+use quorate_client::admin::{NodeDescription, NodeHealth, PartitionDescription};
 use quorate_client::Client;
-use quorate_proto::v1::{NodeDescription, PartitionDescription};
 use tokio::task::JoinHandle;
 
 use super::diagnostics::WhySample;
@@ -60,10 +60,10 @@ impl Monitor {
                     lock(&shared).observe_nodes(list.nodes);
                 }
                 if let Ok(topic) = admin.describe_topic(&topic).await {
-                    topic.partition.iter().for_each(|partition| lock(&shared).observe_partition(partition));
+                    topic.partitions.iter().for_each(|partition| lock(&shared).observe_partition(partition));
                 }
                 let sent_at = load.now();
-                if let Ok(answer) = admin.explain(Some(&topic), None).await {
+                if let Ok(answer) = admin.explain_topic(&topic).await {
                     let samples = &mut lock(&shared).why_samples;
                     samples.extend(WhySample::new(sent_at..load.now(), &answer).filter(|_| samples.len() < MAX_EVENTS));
                 }
@@ -105,11 +105,11 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 impl State {
     fn observe_nodes(&mut self, nodes: Vec<NodeDescription>) {
         for mut node in nodes {
-            if node.health == "up" {
+            if node.health == NodeHealth::Up {
                 self.down_since.remove(&node.name);
             } else if !self.down_since.contains_key(&node.name) {
                 self.down_since.insert(node.name.clone(), Instant::now());
-                self.log(&node.name, Change::Down(node.health.clone()));
+                self.log(&node.name, Change::Down(node.health.to_string()));
             }
             if let Some(old) = self.nodes.remove(&node.name) {
                 // An observer that has just started knows nothing about the other processes yet.
@@ -120,8 +120,8 @@ impl State {
                 if old.pid != 0 && (node.pid, node.incarnation) != (old.pid, old.incarnation) {
                     self.log(&node.name, Change::Restarted(old.pid, node.pid));
                 }
-                if node.disk != old.disk && !node.disk.is_empty() {
-                    self.log(&node.name, Change::Disk(node.disk.clone()));
+                if let Some(problem) = node.disk_problem().filter(|_| node.disk != old.disk) {
+                    self.log(&node.name, Change::Disk(problem.to_owned()));
                 }
             }
             self.nodes.insert(node.name.clone(), node);
@@ -131,10 +131,10 @@ impl State {
     fn observe_partition(&mut self, partition: &PartitionDescription) {
         for replica in &partition.replicas {
             let newest =
-                self.replicas.entry((replica.node_name.clone(), partition.partition)).or_insert(replica.replica);
+                self.replicas.entry((replica.node_name.clone(), partition.partition.get())).or_insert(replica.replica);
             if replica.replica > *newest {
                 *newest = replica.replica;
-                self.log(&replica.node_name, Change::ReplicaReplaced(partition.partition));
+                self.log(&replica.node_name, Change::ReplicaReplaced(partition.partition.get()));
             }
         }
     }

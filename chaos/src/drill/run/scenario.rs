@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use jiff::Timestamp;
-use quorate_client::{Client, PartitionNo};
-use quorate_proto::v1::NodeDescription;
+use quorate_client::admin::NodeDescription;
+use quorate_client::{Client, Offset};
 use rand::rngs::StdRng;
 use rand::SeedableRng;
 
@@ -113,8 +113,11 @@ impl Scenario<'_> {
         outcome: &mut Outcome,
     ) -> Result<(), Error> {
         let mut names: Vec<String> = victims.iter().map(|node| node.name.clone()).collect();
-        let led = before.partitions_of(self.topic).filter(|partition| names.contains(&partition.leader));
-        let victim_terms: BTreeMap<u32, u64> = led.map(|partition| (partition.partition, partition.term)).collect();
+        let led = before
+            .partitions_of(self.topic)
+            .filter(|partition| partition.leader.as_ref().is_some_and(|name| names.contains(name)));
+        let victim_terms: BTreeMap<u32, u64> =
+            led.map(|partition| (partition.partition.get(), partition.term)).collect();
         // A separate random stream, so that the nodes of later faults are those of the dry run.
         let mut random = StdRng::seed_from_u64(self.seed.wrapping_add(1 + outcome.episodes.len() as u64));
         let mut consumer = match self.consumers.filter(|_| fault.kills_consumer()) {
@@ -230,11 +233,12 @@ impl Scenario<'_> {
         let (started, admin) = (Instant::now(), self.client.admin());
         let (mut completed, mut attempted) = (0, 0);
         while started.elapsed() < fault.duration {
-            let partitions = admin.describe_topic(self.topic).await?.partition;
+            let partitions = admin.describe_topic(self.topic).await?.partitions;
             let handoffs = partitions.iter().filter_map(|partition| {
-                let leader = partition.replicas.iter().position(|replica| replica.node == partition.leader_node)?;
+                let leader =
+                    partition.replicas.iter().position(|replica| Some(replica.node) == partition.leader_node)?;
                 let next = &partition.replicas[(leader + 1) % partition.replicas.len()];
-                Some(admin.handoff(self.topic, PartitionNo(partition.partition), &next.node_name, false))
+                Some(admin.handoff(self.topic, partition.partition, &next.node_name))
             });
             let results = join_all(handoffs).await;
             attempted += results.len();
@@ -247,12 +251,12 @@ impl Scenario<'_> {
     /// Reads the canary replicas back from their disks. The periodic scrub would find the damage too, but much later.
     async fn find_damage(&self, victims: &[NodeDescription]) -> Result<Option<String>, Error> {
         let mut found = Vec::new();
-        for partition in self.client.admin().describe_topic(self.topic).await?.partition {
+        for partition in self.client.admin().describe_topic(self.topic).await?.partitions {
             let comparison = verify(self.client, &partition, 0, &ScanProgress::default()).await?;
             for difference in
                 comparison.differences.iter().filter(|d| victims.iter().any(|v| d.nodes.contains(&v.name)))
             {
-                let (nodes, number) = (difference.nodes.join(", "), partition.partition);
+                let (nodes, number) = (difference.nodes.join(", "), partition.partition.get());
                 found.push(format!(
                     "verify found damage on {nodes} in partition {number} at offset {}",
                     difference.from
@@ -271,7 +275,7 @@ impl Scenario<'_> {
         evidence: &dyn Fn() -> Evidence,
     ) -> Result<Option<Duration>, Error> {
         let (started, mut unhealthy_at) = (Instant::now(), Instant::now());
-        let mut goals: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
+        let mut goals: BTreeMap<u64, (u64, Offset)> = BTreeMap::new();
         loop {
             // Evidence first: a snapshot taken before the observers noticed the fault would look healthy.
             let affected = evidence().complete;
@@ -288,10 +292,18 @@ impl Scenario<'_> {
                         let (goal, end) = *goals.entry(partition.raft_group_id).or_insert(current);
                         let is_tiered = self.plan.load.tiered && partition.topic == self.topic;
                         if is_tiered && partition.tiering.as_ref().is_none_or(|status| status.remote_end < end) {
-                            problems.push(format!("{}/{}: uploads are behind", partition.topic, partition.partition));
+                            problems.push(format!(
+                                "{}/{}: uploads are behind",
+                                partition.topic,
+                                partition.partition.get()
+                            ));
                         }
                         if indexes().any(|index| index < goal) {
-                            problems.push(format!("{}/{}: a replica is behind", partition.topic, partition.partition));
+                            problems.push(format!(
+                                "{}/{}: a replica is behind",
+                                partition.topic,
+                                partition.partition.get()
+                            ));
                         }
                     }
                     if problems.is_empty() {

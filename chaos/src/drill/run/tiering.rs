@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, RetentionChange};
+use quorate_client::admin::{TieringStatus, TopicOptions};
+use quorate_client::{Client, Offset};
 use quorate_proto::limits::RETENTION_BYTES_MIN;
-use quorate_proto::v1::TieringStatus;
 
 use crate::audit::end_offsets;
 use crate::cluster::store::PrivateStore;
@@ -30,9 +30,8 @@ pub(super) fn environment(store: &PrivateStore) -> Vec<(&'static str, String)> {
 
 /// Makes the topic tiered, with the smallest local retention.
 pub(super) async fn enable(client: &Client, topic: &str) -> Result<(), Error> {
-    let change =
-        RetentionChange { tiered: Some(true), local_bytes: Some(Some(RETENTION_BYTES_MIN)), ..Default::default() };
-    client.admin().alter_topic(topic, change).await?;
+    let options = TopicOptions::new().tiered(true).local_retention_bytes(Some(RETENTION_BYTES_MIN));
+    client.admin().alter_topic(topic, options).await?;
     Ok(())
 }
 
@@ -43,8 +42,8 @@ pub(super) async fn outage_evidence(
     before: StoreTraffic,
 ) -> Result<Option<String>, Error> {
     let failed = StoreTraffic::fetch(client).await?.since(before).failed_writes;
-    let partitions = client.admin().describe_topic(topic).await?.partition.into_iter();
-    let failing = partitions.map(|partition| partition.tiering.filter(|status| !status.error.is_empty()));
+    let partitions = client.admin().describe_topic(topic).await?.partitions.into_iter();
+    let failing = partitions.map(|partition| partition.tiering.filter(|status| status.error.is_some()));
     let pending: Option<u64> = failing.map(|status| Some(status?.pending_bytes)).sum();
     let describe =
         |bytes: u64| format!("{failed} writes to the store failed, and {} KiB waited for upload", bytes >> 10);
@@ -63,9 +62,10 @@ pub(super) async fn wait_for_uploads(client: &Client, topic: &str) -> Result<Upl
     let mut remote_records = 0;
     for (partition, end) in end_offsets(client, topic).await? {
         let is_settled = |status: &TieringStatus| {
-            status.remote_end >= end.get() && (status.local_start > 0 || status.remote_bytes < SMALL_PARTITION_BYTES)
+            status.remote_end >= end
+                && (status.local_start > Offset::ZERO || status.remote_bytes < SMALL_PARTITION_BYTES)
         };
-        remote_records += wait_for_status(client, topic, partition, is_settled).await?.local_start;
+        remote_records += wait_for_status(client, topic, partition, is_settled).await?.local_start.get();
     }
     Ok(Uploaded { remote_records, traffic: StoreTraffic::fetch(client).await? })
 }
@@ -104,12 +104,12 @@ async fn check_reads(client: &Client, Uploaded { remote_records, traffic }: Uplo
 
 async fn check_objects(client: &Client, topic: &str) -> Result<String, Error> {
     let progress = ScanProgress::default();
-    for partition in client.admin().describe_topic(topic).await?.partition {
+    for partition in client.admin().describe_topic(topic).await?.partitions {
         let comparison = verify_remote(client, &partition, 0, &progress).await?;
         let damage = comparison.differences.first().map(|difference| difference.what.as_str());
         let failure = comparison.results.iter().find_map(|result| result.scan.as_ref().err()).map(String::as_str);
         if let Some(problem) = damage.or(failure).or((!comparison.is_complete()).then_some("the scan ended early")) {
-            return Err(Error::new(format!("partition {}: {problem}", partition.partition)));
+            return Err(Error::new(format!("partition {}: {problem}", partition.partition.get())));
         }
     }
     Ok(format!("{} KiB verified", progress.get().0 >> 10))

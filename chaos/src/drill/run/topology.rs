@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_client::Client;
-use quorate_proto::v1::{NodeDescription, PartitionDescription, ReplicaDescription};
+use quorate_client::admin::{NodeDescription, NodeRole, NodeStatus, PartitionDescription, ReplicaDescription};
+use quorate_client::{filled, Client, NodeId};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
@@ -25,7 +25,7 @@ pub(super) struct Topology {
 }
 
 pub(super) fn is_observer(node: &NodeDescription) -> bool {
-    node.role == "observer"
+    node.role == NodeRole::Observer
 }
 
 impl Topology {
@@ -36,22 +36,23 @@ impl Topology {
         let topics = admin.list_topics().await?.topics;
         Ok(Self {
             nodes,
-            partitions: topics.into_iter().flat_map(|topic| topic.partition).collect(),
+            partitions: topics.into_iter().flat_map(|topic| topic.partitions).collect(),
             kafka_coordinator: None,
         })
     }
 
     /// What a healthy private cluster looks like. Lets a plan be checked before the cluster is started.
     pub(super) fn of_private_cluster() -> Self {
-        let node = |role: &str, prefix: &str, id| NodeDescription {
-            id,
-            name: format!("{prefix}-{id}"),
-            role: role.to_owned(),
-            state: if role == "observer" && id == 1 { "leader".to_owned() } else { String::new() },
-            ..NodeDescription::default()
+        let node = |role: NodeRole, prefix: &str, id| {
+            filled!(NodeDescription {
+                id: NodeId(id),
+                name: format!("{prefix}-{id}"),
+                role,
+                state: if role == NodeRole::Observer && id == 1 { NodeStatus::Leader } else { NodeStatus::Unknown }
+            })
         };
-        let servers = (1..=NODES).map(|id| node("server", "node", id));
-        let nodes = servers.chain((1..=NODES).map(|id| node("observer", "observer", id))).collect();
+        let servers = (1..=NODES).map(|id| node(NodeRole::Server, "node", id));
+        let nodes = servers.chain((1..=NODES).map(|id| node(NodeRole::Observer, "observer", id))).collect();
         let mut topology = Self { nodes, partitions: Vec::new(), kafka_coordinator: None };
         topology.add_partition_on_every_node();
         topology
@@ -59,9 +60,8 @@ impl Topology {
 
     /// Adds a stand-in for a partition that will have a replica on each data node.
     pub(super) fn add_partition_on_every_node(&mut self) {
-        let replicas =
-            self.data_nodes().map(|node| ReplicaDescription { node: node.id, ..Default::default() }).collect();
-        self.partitions.push(PartitionDescription { replicas, ..Default::default() });
+        let replicas = self.data_nodes().map(|node| filled!(ReplicaDescription { node: node.id })).collect();
+        self.partitions.push(filled!(PartitionDescription { replicas }));
     }
 
     pub(super) fn data_nodes(&self) -> impl Iterator<Item = &NodeDescription> {
@@ -69,7 +69,7 @@ impl Topology {
     }
 
     pub(super) fn data_node_name(&self, id: u64) -> String {
-        self.data_nodes().find(|node| node.id == id).map_or_else(|| "none".to_owned(), |node| node.name.clone())
+        self.data_nodes().find(|node| node.id.get() == id).map_or_else(|| "none".to_owned(), |node| node.name.clone())
     }
 
     pub(super) fn partitions_of<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = &'a PartitionDescription> {
@@ -93,15 +93,18 @@ impl Topology {
             return Ok(self.nodes.clone());
         }
         let invalid = |problem: String| Error::invalid(&format!("faults[{number}].targets"), problem);
-        let leads =
-            |id| canary.is_none_or(|topic| self.partitions_of(topic).any(|partition| partition.leader_node == id));
+        let leads = |id| {
+            canary.is_none_or(|topic| self.partitions_of(topic).any(|partition| partition.leader_node == Some(id)))
+        };
         let mut victims: Vec<NodeDescription> = Vec::new();
         for target in fault.targets.iter().filter(|target| **target != Target::Consumer) {
             let matches = |node: &&NodeDescription| match target {
                 Target::Leader => !is_observer(node) && leads(node.id),
                 Target::RandomNode | Target::AllNodes => !is_observer(node),
-                Target::KafkaCoordinator => !is_observer(node) && self.kafka_coordinator.is_none_or(|id| id == node.id),
-                Target::ObserverLeader => is_observer(node) && node.state == "leader",
+                Target::KafkaCoordinator => {
+                    !is_observer(node) && self.kafka_coordinator.is_none_or(|id| id == node.id.get())
+                }
+                Target::ObserverLeader => is_observer(node) && node.state == NodeStatus::Leader,
                 Target::RandomObserver | Target::AllObservers => is_observer(node),
                 Target::Named(name) => node.name == *name,
                 Target::Consumer => false,
@@ -171,7 +174,11 @@ mod tests {
     #[test]
     fn two_victims_are_a_majority_only_if_they_share_a_group() {
         let mut topology = Topology::of_private_cluster();
-        topology.nodes.push(NodeDescription { id: 4, name: "node-4".into(), ..topology.nodes[0].clone() });
+        topology.nodes.push(filled!(NodeDescription {
+            id: NodeId(4),
+            name: "node-4".into(),
+            ..topology.nodes[0].clone()
+        }));
         let lost = |names: [&str; 2]| {
             topology.majority_lost(&select(&topology, &names.map(|name| Target::Named(name.into())), 0))
         };

@@ -4,13 +4,11 @@ use std::process::ExitCode;
 
 use clap::{ArgGroup, Args, Subcommand};
 use futures::future::try_join_all;
-use quorate_client::{AclRule, ResourcePattern, Right};
-use quorate_proto::access::{BadAccessInput, Subject};
-use quorate_proto::v1;
+use quorate_client::admin::{AccessDecision, AclFilter, AclRule, BadAccessInput, ResourcePattern, Right, Subject};
 use serde_json::json;
 
-use super::{add_rules, print, rules_json, Rule};
-use crate::support::connect::{client, with_timeout};
+use super::{add_rules, print, rule_json, rules_json};
+use crate::support::connect::admin;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{escape, Output};
@@ -101,21 +99,20 @@ impl RuleArgs {
 pub async fn run(command: AclCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
     match command {
         AclCommand::Grant(args) => {
-            let (rules, admin) = (args.rules()?, client(global).await?.admin());
-            with_timeout(global, "acl grant", async { Ok(admin.grant(&rules).await?) }).await?;
+            let rules = args.rules()?;
+            admin(global).await?.grant(&rules).await?;
             Ok(report("Granted", &rules, output))
         }
         AclCommand::Revoke(args) => {
-            let (rules, admin) = (args.rules()?, client(global).await?.admin());
-            with_timeout(global, "acl revoke", async { Ok(admin.revoke(&rules).await?) }).await?;
+            let rules = args.rules()?;
+            admin(global).await?.revoke(&rules).await?;
             Ok(report("Revoked", &rules, output))
         }
         AclCommand::Check(args) => check(&args.rules()?, global, output).await,
         AclCommand::List { subject, resource } => {
-            let (subject, resource) = (subject.map(|subject| subject.to_string()), resource.pattern());
-            let admin = client(global).await?.admin();
-            let list = async { Ok(admin.list_acls(subject.as_deref(), resource.as_ref()).await?) };
-            let rules = with_timeout(global, "acl list", list).await?;
+            let filter = subject.map_or_else(AclFilter::new, |subject| AclFilter::new().subject(subject.to_string()));
+            let filter = resource.pattern().into_iter().fold(filter, AclFilter::resource);
+            let rules = admin(global).await?.list_acls(filter).await?;
             let json = json!({ "schema": "quorate.acls.v1", "rules": rules_json(&rules) });
             Ok(print(
                 output,
@@ -127,8 +124,7 @@ pub async fn run(command: AclCommand, global: &GlobalArgs, output: &Output) -> R
 }
 
 fn report(verb: &str, rules: &[AclRule], output: &Output) -> ExitCode {
-    let wire: Vec<v1::AclRule> = rules.iter().map(Into::into).collect();
-    let json = json!({ "schema": "quorate.acl_change.v1", "change": verb.to_lowercase(), "rules": rules_json(&wire) });
+    let json = json!({ "schema": "quorate.acl_change.v1", "change": verb.to_lowercase(), "rules": rules_json(rules) });
     print(output, json, |text| rules.iter().for_each(|rule| text.line(&format!("{verb} {rule}."))))
 }
 
@@ -136,14 +132,14 @@ async fn check(wanted: &[AclRule], global: &GlobalArgs, output: &Output) -> Resu
     let Some(Subject::Principal(principal)) = wanted.first().map(AclRule::subject) else {
         return Err(CliError::usage("only a principal can be checked; `quorate acl list` shows the rules of a role"));
     };
-    let admin = client(global).await?.admin();
+    let admin = admin(global).await?;
     let checks = wanted.iter().map(|rule| admin.check_access(principal.as_str(), rule.right(), rule.resource()));
-    let answers = with_timeout(global, "acl check", async { Ok(try_join_all(checks).await?) }).await?;
-    let entry = |(wanted, answer): (&AclRule, &v1::CheckAccessResponse)| {
+    let answers = try_join_all(checks).await?;
+    let entry = |(wanted, answer): (&AclRule, &AccessDecision)| {
         json!({
             "right": wanted.right().to_string(),
             "allowed": answer.allowed,
-            "rule": answer.rule.as_ref().map(|rule| Rule::from(rule).json()),
+            "rule": answer.rule.as_ref().map(rule_json),
             "explanation": answer.explanation,
         })
     };

@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use quorate_client::admin::RoleDescription;
 use quorate_proto::access::{Principal, RoleName};
-use quorate_proto::v1;
 use serde_json::json;
 
 use super::{names, print};
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::CliError;
 use crate::support::options::GlobalArgs;
 use crate::support::output::{escape, Output};
@@ -40,29 +40,27 @@ pub struct Members {
 }
 
 pub async fn run(command: RoleCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let admin = client(global).await?.admin();
+    let admin = admin(global).await?;
     let (adds, Members { role, principals }) = match command {
         RoleCommand::Add(members) => (true, members),
         RoleCommand::Remove(members) => (false, members),
-        RoleCommand::List => {
-            return Ok(list(&with_timeout(global, "role list", async { Ok(admin.list_roles().await?) }).await?, output))
-        }
+        RoleCommand::List => return Ok(list(&admin.list_roles().await?, output)),
     };
     let (role, principals) = (role.as_str(), principals.iter().map(ToString::to_string).collect::<Vec<_>>());
     let (change, line) = if adds {
-        with_timeout(global, "role add", async { Ok(admin.add_to_role(role, &principals).await?) }).await?;
+        admin.add_to_role(role, &principals).await?;
         ("added", format!("Added {} to role:{role}.", names(&principals)))
     } else {
-        with_timeout(global, "role remove", async { Ok(admin.remove_from_role(role, &principals).await?) }).await?;
+        admin.remove_from_role(role, &principals).await?;
         ("removed", format!("Removed {} from role:{role}.", names(&principals)))
     };
     let json = json!({ "schema": "quorate.role_change.v1", "role": role, "change": change, "principals": principals });
     Ok(print(output, json, |text| text.line(&line)))
 }
 
-fn list(roles: &[v1::RoleDescription], output: &Output) -> ExitCode {
-    let entry = |role: &v1::RoleDescription| json!({ "name": role.name, "rules": role.rules, "members": role.members });
-    let row = |role: &v1::RoleDescription| vec![escape(&role.name), role.rules.to_string(), names(&role.members)];
+fn list(roles: &[RoleDescription], output: &Output) -> ExitCode {
+    let entry = |role: &RoleDescription| json!({ "name": role.name, "rules": role.rules, "members": role.members });
+    let row = |role: &RoleDescription| vec![escape(&role.name), role.rules.to_string(), names(&role.members)];
     let json = json!({ "schema": "quorate.roles.v1", "roles": roles.iter().map(entry).collect::<Vec<_>>() });
     print(output, json, |text| match roles {
         [] => text.line("No roles."),

@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use quorate_client::admin::UserDescription;
 use quorate_proto::access::{check_password, Principal, UserName};
-use quorate_proto::v1;
 use serde_json::json;
 
 use super::{names, print};
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::CliError;
 use crate::support::options::GlobalArgs;
 use crate::support::output::{escape, Output};
@@ -89,35 +89,34 @@ impl NewPassword {
 }
 
 pub async fn run(command: UserCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let admin = client(global).await?.admin();
+    let admin = admin(global).await?;
     match command {
         UserCommand::Create { name, password: source } => {
             let password = source.get()?;
-            let create = async { Ok(admin.create_user(name.as_str(), password.expose()).await?) };
-            with_timeout(global, "user create", create).await?;
+            admin.create_user(name.as_str(), password.expose()).await?;
             let line = format!("Created the user {name}. Give it rights with `quorate acl grant`.");
             Ok(report(output, name.as_str(), "created", &line, source.generate.then_some(&password)))
         }
         UserCommand::Passwd { name, password: source } => {
             let name = match name {
                 Some(name) => name.to_string(),
-                None => with_timeout(global, "whoami", async { Ok(admin.who_am_i().await?.principal) }).await?,
+                None => admin.who_am_i().await?.principal,
             };
             let own = global.connection.login(&global.observers)?.password.as_ref().filter(|(user, _)| *user == name);
-            let (password, old) = (source.get()?, own.map(|(_, old)| old.expose()));
-            let change = async { Ok(admin.set_password(&name, password.expose(), old).await?) };
-            with_timeout(global, "user passwd", change).await?;
+            let password = source.get()?;
+            match own {
+                Some((_, old)) => admin.change_own_password(old.expose(), password.expose()).await?,
+                None => admin.set_password(&name, password.expose()).await?,
+            }
             let line = format!("Changed the password of {name}.");
             Ok(report(output, &name, "password_changed", &line, source.generate.then_some(&password)))
         }
         UserCommand::Delete { name } => {
-            with_timeout(global, "user delete", async { Ok(admin.delete_user(name.as_str()).await?) }).await?;
+            admin.delete_user(name.as_str()).await?;
             let line = format!("Removed the password, the rules and the roles of {name}.");
             Ok(report(output, name.as_str(), "deleted", &line, None))
         }
-        UserCommand::List => {
-            Ok(list(&with_timeout(global, "user list", async { Ok(admin.list_users().await?) }).await?, output))
-        }
+        UserCommand::List => Ok(list(&admin.list_users().await?, output)),
     }
 }
 
@@ -133,8 +132,8 @@ fn report(output: &Output, user: &str, change: &str, line: &str, generated: Opti
     })
 }
 
-fn list(users: &[v1::User], output: &Output) -> ExitCode {
-    let entry = |user: &v1::User| {
+fn list(users: &[UserDescription], output: &Output) -> ExitCode {
+    let entry = |user: &UserDescription| {
         json!({
             "name": user.name,
             "has_password": user.has_password,
@@ -144,7 +143,7 @@ fn list(users: &[v1::User], output: &Output) -> ExitCode {
         })
     };
     let yes = |is: bool| if is { "yes" } else { "-" }.to_owned();
-    let row = |user: &v1::User| {
+    let row = |user: &UserDescription| {
         vec![escape(&user.name), yes(user.has_password), yes(user.admin), user.rules.to_string(), names(&user.roles)]
     };
     let json = json!({ "schema": "quorate.users.v1", "users": users.iter().map(entry).collect::<Vec<_>>() });

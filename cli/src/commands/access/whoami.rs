@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use serde_json::json;
 
 use super::{add_rules, names, print, rules_json};
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::CliError;
 use crate::support::options::GlobalArgs;
 use crate::support::output::{escape, Output};
@@ -16,19 +16,19 @@ Examples:
   quorate whoami --ca-file ca.pem --user alice";
 
 pub async fn run(global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let admin = client(global).await?.admin();
-    let caller = with_timeout(global, "whoami", async { Ok(admin.who_am_i().await?) }).await?;
+    let admin = admin(global).await?;
+    let caller = admin.who_am_i().await?;
     let json = json!({
         "schema": "quorate.whoami.v1",
         "principal": caller.principal,
-        "method": caller.method,
+        "method": caller.method.as_str(),
         "roles": caller.roles,
         "rules": rules_json(&caller.rules),
         "unrestricted": caller.unrestricted,
     });
     Ok(print(output, json, |text| {
         text.line(&escape(&caller.principal));
-        text.field("authentication", &caller.method);
+        text.field("authentication", caller.method.as_str());
         text.field("roles", &names(&caller.roles));
         if caller.unrestricted {
             text.field("rights", "all; no ACL applies");

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_proto::v1::{AuditChain, AuditRecord};
+use quorate_client::admin::AuditChain;
+use quorate_proto::v1::AuditRecord;
 use serde::{Deserialize, Serialize};
 
 /// One record. An unknown field is refused, because no hash would cover it.
@@ -31,7 +32,7 @@ pub struct Line {
 impl From<AuditRecord> for Line {
     fn from(record: AuditRecord) -> Self {
         Self {
-            chain: record.chain().name().to_owned(),
+            chain: record.chain().as_str().to_owned(),
             id: record.id,
             at_us: record.at_us,
             principal: record.principal,
@@ -85,7 +86,7 @@ pub fn parse(content: &[u8]) -> Result<BTreeMap<AuditChain, Vec<AuditRecord>>, S
             continue;
         }
         let line: Line = serde_json::from_slice(text).map_err(|why| format!("line {number} is not a record: {why}"))?;
-        let chain = AuditChain::ALL.into_iter().find(|chain| chain.name() == line.chain);
+        let chain = AuditChain::ALL.into_iter().find(|chain| chain.as_str() == line.chain);
         let (chain, ends) = chain.zip(line.export).ok_or_else(|| format!("line {number} is not part of an export"))?;
         missing.extend(ends.map(|id| (chain, id)));
         chains.entry(chain).or_default().push(line.into_record(chain));
@@ -94,7 +95,7 @@ pub fn parse(content: &[u8]) -> Result<BTreeMap<AuditChain, Vec<AuditRecord>>, S
         missing.remove(&(record.chain(), record.id));
     }
     match missing.first() {
-        Some((chain, id)) => Err(format!("record {id} of the {} chain was exported, but is missing", chain.name())),
+        Some((chain, id)) => Err(format!("record {id} of the {} chain was exported, but is missing", chain.as_str())),
         None => Ok(chains),
     }
 }

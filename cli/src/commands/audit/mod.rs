@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use quorate_client::admin::AuditChain;
 use quorate_proto::audit::RESULT_OK;
-use quorate_proto::v1::{AuditChain, AuditRecord};
+use quorate_proto::v1::AuditRecord;
 use serde_json::json;
 
-use crate::support::connect::{client, within_timeout};
+use crate::support::connect::admin;
 use crate::support::error::{print_stderr, CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{escape, plural, Output, Text};
@@ -67,8 +68,8 @@ pub async fn run(command: AuditCommand, global: &GlobalArgs, output: &Output) ->
 }
 
 async fn read(global: &GlobalArgs, denials: bool, after: u64) -> Result<Vec<AuditRecord>, CliError> {
-    let (admin, chain) = (client(global).await?.admin(), if denials { AuditChain::Denials } else { AuditChain::Admin });
-    within_timeout(global, "reading the audit log", admin.list_audit(chain, after)).await
+    let chain = if denials { AuditChain::Denials } else { AuditChain::Admin };
+    Ok(admin(global).await?.unstable().list_audit(chain, after).await?)
 }
 
 fn show(args: &ShowArgs, mut records: Vec<AuditRecord>, output: &Output) {

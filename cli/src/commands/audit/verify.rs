@@ -4,13 +4,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use futures::future::join_all;
+use quorate_client::admin::{AuditChain, NodeRole};
 use quorate_client::{Admin, Reason, Refusal};
 use quorate_proto::audit::verify_chain;
-use quorate_proto::v1::{AuditChain, AuditRecord};
+use quorate_proto::v1::AuditRecord;
 use serde_json::json;
 
 use super::file;
-use crate::support::connect::{client, within_timeout};
+use crate::support::connect::admin;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{escape, plural, Output, Text};
@@ -74,11 +75,11 @@ impl Report {
 
     async fn add_observers(&mut self, admin: &Admin) -> Result<(), Refusal> {
         let mut observers = admin.list_nodes().await?.nodes;
-        observers.retain(|node| node.role == "observer");
+        observers.retain(|node| node.role == NodeRole::Observer);
         let read = |address| async move {
             let mut chains = Vec::new();
             for chain in AuditChain::ALL {
-                chains.push((chain, admin.list_audit_at(address, chain).await?));
+                chains.push((chain, admin.unstable().list_audit_at(address, chain).await?));
             }
             Ok::<_, Refusal>(chains)
         };
@@ -97,7 +98,7 @@ impl Report {
         let Self { observers, exported, problems, unchecked } = self;
         let parts: Vec<&Part> = exported.iter().chain(observers.iter()).collect();
         for (index, part) in parts.iter().enumerate() {
-            let (source, chain) = (&part.source, part.chain.name());
+            let (source, chain) = (&part.source, part.chain.as_str());
             if let Err(broken) = verify_chain(&part.records) {
                 problems.push(format!("{source}, {chain} chain: {broken}"));
                 continue;
@@ -109,7 +110,7 @@ impl Report {
             }
         }
         for part in exported.iter() {
-            let (chain, last) = (part.chain.name(), part.last_id());
+            let (chain, last) = (part.chain.as_str(), part.last_id());
             let copies = || observers.iter().filter(|other| other.chain == part.chain);
             if copies().any(|other| part.is_confirmed_by(other)) {
                 continue;
@@ -134,7 +135,7 @@ impl Report {
         let part = |part: &Part| {
             json!({
                 "source": part.source,
-                "chain": part.chain.name(),
+                "chain": part.chain.as_str(),
                 "records": part.records.len(),
                 "first_id": part.records.first().map(|record| record.id),
                 "last_id": part.records.last().map(|record| record.id),
@@ -156,7 +157,8 @@ impl Report {
             let parts: Vec<&Part> = self.observers.iter().chain(&self.exported).filter(|p| p.chain == chain).collect();
             for equal in parts.chunk_by(|a, b| a.records == b.records) {
                 let sources: Vec<&str> = equal.iter().map(|part| part.source.as_str()).collect();
-                let (title, records) = (format!("{} chain ({})", chain.name(), sources.join(", ")), &equal[0].records);
+                let (title, records) =
+                    (format!("{} chain ({})", chain.as_str(), sources.join(", ")), &equal[0].records);
                 let Some((first, last)) = records.first().zip(records.last()) else {
                     text.line(&escape(&format!("{title}: no records")));
                     continue;
@@ -183,8 +185,8 @@ pub async fn run(file: Option<&Path>, global: &GlobalArgs, output: &Output) -> R
         let unreadable = |error| CliError::usage(format!("cannot read {}: {error}", path.display()));
         report.add_file(&std::fs::read(path).map_err(unreadable)?);
     }
-    let admin = client(global).await?.admin();
-    within_timeout(global, "audit verify", report.add_observers(&admin)).await?;
+    let admin = admin(global).await?;
+    report.add_observers(&admin).await?;
     report.check();
     output.result(|| report.json(), || report.text());
     Ok(report.exit().into())

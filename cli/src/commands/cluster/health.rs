@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_chaos::cluster::health::problems;
+use quorate_client::admin::{
+    ExplainReport, NodeDescription, NodeHealth, NodeRole, PartitionDescription, PartitionState,
+};
 use quorate_client::{Client, Reason};
-use quorate_proto::v1::{ExplainResponse, NodeDescription, PartitionDescription};
 use serde::Serialize;
 use serde_json::{json, Value};
 
@@ -74,32 +76,32 @@ pub struct Health {
 
 impl Health {
     /// Combines the checks that precede a drill with the findings of `quorate why`.
-    pub fn judge(nodes: &[NodeDescription], partitions: &[PartitionDescription], why: &ExplainResponse) -> Self {
+    pub fn judge(nodes: &[NodeDescription], partitions: &[PartitionDescription], why: &ExplainReport) -> Self {
         let mut problems = problems(nodes, partitions);
         let mut runbooks = BTreeSet::new();
-        for explanation in why.explanations.iter().filter(|explanation| explanation.state != "serving") {
-            let subject = format!("{}/{}: ", explanation.topic, explanation.partition);
+        for explanation in why.explanations.iter().filter(|explanation| explanation.state != PartitionState::Serving) {
+            let subject = format!("{}/{}: ", explanation.topic, explanation.partition.get());
             if !problems.iter().any(|problem| problem.starts_with(&subject)) {
-                problems.push(subject + &explanation.state.replace('_', " "));
+                problems.push(subject + &explanation.state.as_str().replace('_', " "));
             }
-            runbooks.insert(explanation.runbook.clone());
-            runbooks.extend(explanation.remarks.iter().map(|remark| remark.runbook.clone()));
+            runbooks.extend(explanation.runbook.clone());
+            runbooks.extend(explanation.remarks.iter().filter_map(|remark| remark.runbook.clone()));
         }
         problems.extend(why.remarks.iter().map(|remark| remark.text.clone()));
-        runbooks.extend(why.remarks.iter().map(|remark| remark.runbook.clone()));
+        runbooks.extend(why.remarks.iter().filter_map(|remark| remark.runbook.clone()));
         let failing = partitions.iter().filter_map(|partition| partition.tiering.as_ref());
-        let failing = failing.filter(|status| !status.error.is_empty()).map(|status| (&status.error, status.damaged));
+        let failing = failing.filter_map(|status| Some((status.error.as_ref()?, status.damaged)));
         for (error, damaged) in failing.collect::<BTreeSet<_>>() {
             problems.push(format!("tiered storage: {error}"));
             runbooks.insert(if damaged { OBJECT_DAMAGED } else { OBJECT_STORE_UNAVAILABLE }.to_owned());
         }
-        runbooks.remove("");
-        let count = |role: &str| {
+
+        let count = |role: NodeRole| {
             let of_role = nodes.iter().filter(|node| node.role == role);
-            Count { up: of_role.clone().filter(|node| node.health == "up").count(), total: of_role.count() }
+            Count { up: of_role.clone().filter(|node| node.health == NodeHealth::Up).count(), total: of_role.count() }
         };
         // The observers know a data node only after its first start.
-        let data_nodes = count("server");
+        let data_nodes = count(NodeRole::Server);
         if data_nodes.total < DATA_NODES_MIN {
             problems
                 .push(format!("a topic needs {DATA_NODES_MIN} data nodes, but the cluster has {}", data_nodes.total));
@@ -112,7 +114,7 @@ impl Health {
         Self {
             status,
             data_nodes: Some(data_nodes),
-            observers: Some(count("observer")),
+            observers: Some(count(NodeRole::Observer)),
             partitions: Some(Count { up: why.serving as usize, total: why.partitions as usize }),
             problems,
             runbooks,
@@ -200,35 +202,56 @@ async fn check(client: &mut Option<Client>, global: &GlobalArgs) -> Result<Healt
         None => client.insert(builder(global)?.connect_timeout(limit()).build().await?),
     };
     let admin = client.admin().timeout(limit());
-    let (nodes, topics, why) = tokio::try_join!(admin.list_nodes(), admin.list_topics(), admin.explain(None, None))?;
-    let partitions: Vec<_> = topics.topics.into_iter().flat_map(|topic| topic.partition).collect();
+    let (nodes, topics, why) = tokio::try_join!(admin.list_nodes(), admin.list_topics(), admin.explain_cluster())?;
+    let partitions: Vec<_> = topics.topics.into_iter().flat_map(|topic| topic.partitions).collect();
     Ok(Health::judge(&nodes.nodes, &partitions, &why))
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::v1::Explanation;
+    use quorate_client::admin::{DiskState, Explanation, NodeStatus};
+    use quorate_client::filled;
 
     use super::*;
 
     fn nodes(data_nodes: usize) -> Vec<NodeDescription> {
-        let up = NodeDescription { role: "server".into(), health: "up".into(), ..Default::default() };
-        let observer = NodeDescription { role: "observer".into(), state: "leader".into(), ..up.clone() };
+        let up = filled!(NodeDescription {
+            role: NodeRole::Server,
+            health: NodeHealth::Up,
+            state: NodeStatus::Active,
+            disk: DiskState::Healthy
+        });
+        let observer = filled!(NodeDescription { role: NodeRole::Observer, state: NodeStatus::Leader, ..up.clone() });
         [vec![observer], vec![up; data_nodes]].concat()
     }
 
     #[test]
     fn a_new_cluster_is_healthy_once_three_data_nodes_have_joined() {
-        let why = ExplainResponse { authoritative: true, ..Default::default() };
+        let why = filled!(ExplainReport { authoritative: true });
         let status = |data_nodes| Health::judge(&nodes(data_nodes), &[], &why).status;
         assert_eq!([status(2), status(3)], [Status::Degraded, Status::Healthy]);
     }
 
     #[test]
     fn a_stall_that_only_why_reports_makes_the_cluster_unavailable() {
-        let stalled = Explanation { topic: "orders".into(), state: "stalled".into(), ..Default::default() };
-        let why = ExplainResponse { partitions: 1, explanations: vec![stalled], ..Default::default() };
+        let stalled = filled!(Explanation { topic: "orders".into(), state: PartitionState::Stalled });
+        let why = filled!(ExplainReport { partitions: 1, explanations: vec![stalled] });
         let health = Health::judge(&nodes(3), &[], &why);
         assert_eq!((health.status, health.problems), (Status::Unavailable, vec!["orders/0: stalled".to_owned()]));
+    }
+
+    #[test]
+    fn a_state_that_this_version_does_not_know_is_not_healthy() {
+        let edits: [fn(&mut NodeDescription); 3] = [
+            |node| node.health = NodeHealth::Unknown,
+            |node| node.state = NodeStatus::Unknown,
+            |node| node.disk = DiskState::Unknown,
+        ];
+        for edit in edits {
+            let mut nodes = nodes(3);
+            edit(&mut nodes[1]);
+            let why = filled!(ExplainReport { authoritative: true });
+            assert_eq!(Health::judge(&nodes, &[], &why).status, Status::Degraded, "{nodes:?}");
+        }
     }
 }

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use serde_json::json;
 
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
@@ -51,8 +51,8 @@ pub async fn run(command: ClusterCommand, global: &GlobalArgs, output: &Output) 
 }
 
 async fn finalize(global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let admin = client(global).await?.admin();
-    let level = with_timeout(global, "cluster finalize", async { Ok(admin.finalize().await?) }).await?;
+    let admin = admin(global).await?;
+    let level = admin.finalize().await?;
     if output.json {
         output.json(&json!({ "schema": "quorate.cluster.v1", "feature_level": level }));
     } else {
@@ -62,8 +62,8 @@ async fn finalize(global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliE
 }
 
 async fn accept_time(plan: Option<&str>, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let admin = client(global).await?.admin();
-    let answer = with_timeout(global, "cluster accept-time", async { Ok(admin.accept_time(plan).await?) }).await?;
+    let admin = admin(global).await?;
+    let answer = admin.unstable().accept_time(plan).await?;
     let time = format_timestamp(answer.cluster_time_us);
     if output.json {
         output.json(&json!({

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use futures::future::join_all;
+use quorate_client::admin::{ConfigValue, NodeDescription, NodeRole};
 use quorate_client::Admin;
 use quorate_proto::settings::{self, CLUSTER_SOURCE};
-use quorate_proto::v1::{ConfigValue, NodeDescription};
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::admin;
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::Output;
@@ -69,10 +69,10 @@ impl Report {
 }
 
 pub async fn run(command: &ClusterConfigCommand, global: &GlobalArgs, output: &Output) -> Result<ExitCode, CliError> {
-    let admin = client(global).await?.admin();
+    let admin = admin(global).await?;
     let (key, value) = match command {
         ClusterConfigCommand::Get { key } => {
-            let reports = with_timeout(global, "config get", collect(&admin)).await?;
+            let reports = collect(&admin).await?;
             show(&reports, key.as_deref(), output)?;
             let all_answered = reports.iter().all(|report| report.values.is_ok());
             return Ok(if all_answered { Exit::Ok } else { Exit::Unhealthy }.into());
@@ -80,10 +80,13 @@ pub async fn run(command: &ClusterConfigCommand, global: &GlobalArgs, output: &O
         ClusterConfigCommand::Set { key, value } => (key, Some(without_unit(key, value))),
         ClusterConfigCommand::Unset { key } => (key, None),
     };
-    with_timeout(global, "config set", async { Ok(admin.set_config(key, value.as_deref()).await?) }).await?;
+    match &value {
+        Some(value) => admin.set_config(key, value).await?,
+        None => admin.unset_config(key).await?,
+    }
     let started = Instant::now();
     let reports = loop {
-        let reports = with_timeout(global, "config get", collect(&admin)).await;
+        let reports = collect(&admin).await;
         let reports =
             reports.map_err(|error| error.with_hint("The change is recorded; only reading it back failed."))?;
         if started.elapsed() > APPLY_TIMEOUT || !reports.iter().any(|report| report.lags(key, value.as_deref())) {
@@ -151,14 +154,14 @@ fn show(reports: &[Report], key: Option<&str>, output: &Output) -> Result<(), Cl
 }
 
 fn name_processes(nodes: &[&NodeDescription], reports: &[Report]) -> String {
-    let is_role = |role: &str| {
+    let is_role = |role: NodeRole| {
         let of_role = reports.iter().map(|report| &report.node).filter(|node| node.role == role);
         of_role.eq(nodes.iter().copied())
     };
     match nodes.len() {
         count if count == reports.len() => "all".to_owned(),
-        _ if is_role("server") => "all data nodes".to_owned(),
-        _ if is_role("observer") => "all observers".to_owned(),
+        _ if is_role(NodeRole::Server) => "all data nodes".to_owned(),
+        _ if is_role(NodeRole::Observer) => "all observers".to_owned(),
         _ => nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", "),
     }
 }

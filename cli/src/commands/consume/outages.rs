@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_client::{Outage, PartitionNo, Refusal};
+use quorate_client::{filled, Outage, PartitionNo, Refusal};
 
 use super::args::ConsumeArgs;
 use crate::support::error::{print_stderr, CliError};
@@ -38,7 +38,7 @@ impl<'a> OutageReporter<'a> {
         for outage in outages.iter().filter(|outage| outage.since.elapsed() >= REPORT_AFTER) {
             if self.reported.insert(outage.partition) {
                 let Refusal { reason, message: what, .. } = self.describe(outage);
-                print_stderr(&format!("warning: {what} ({}); retrying", reason.as_str_name()));
+                print_stderr(&format!("warning: {what} ({}); retrying", reason.as_str()));
             }
             if self.has_time_limit && outage.since.elapsed() >= OUTAGE_TIMEOUT {
                 return Err(self.describe(outage).into());
@@ -51,6 +51,6 @@ impl<'a> OutageReporter<'a> {
         let Outage { partition, address, cause, .. } = outage;
         let from = address.as_ref().map_or_else(String::new, |address| format!(" from {address}"));
         let what = format!("cannot read {}/{}{from}: {}", self.topic, partition.get(), cause.message);
-        Refusal { message: what, ..cause.clone() }
+        filled!(Refusal { message: what, ..cause.clone() })
     }
 }

@@ -207,6 +207,7 @@ fn as_json(topic: &str, record: &ConsumerRecord) -> Value {
         not_after,
         log_time,
         leader_epoch: epoch,
+        ..
     } = record;
     let mut object = json!({
         "schema": "quorate.message.v2",
@@ -228,12 +229,12 @@ fn as_json(topic: &str, record: &ConsumerRecord) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use quorate_client::{LogTime, Offset, PartitionNo, Term};
+    use quorate_client::{filled, LogTime, Offset, PartitionNo, Term};
 
     use super::*;
 
     fn record() -> ConsumerRecord {
-        ConsumerRecord {
+        filled!(ConsumerRecord {
             partition: PartitionNo(2),
             offset: Offset(41),
             key: Some("k".into()),
@@ -246,7 +247,7 @@ mod tests {
             not_after: Some(LogTime(9)),
             log_time: LogTime(0),
             leader_epoch: Term(3),
-        }
+        })
     }
 
     #[test]

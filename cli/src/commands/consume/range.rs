@@ -9,7 +9,7 @@ use quorate_client::{Client, Consumer, ConsumerRecord, LogTime, Offset, Partitio
 
 use super::args::ConsumeArgs;
 use super::position::Position;
-use crate::support::connect::{with_timeout, WARN_AFTER};
+use crate::support::connect::{within_timeout, WARN_AFTER};
 use crate::support::error::{print_stderr, CliError};
 use crate::support::options::GlobalArgs;
 use crate::support::time::now_micros;
@@ -36,7 +36,7 @@ impl<'a> OffsetLookup<'a> {
         let answer = match ask(limit().min(WARN_AFTER)).await {
             Err(refusal) if is_transient(&refusal) && limit() > WARN_AFTER / 10 => {
                 let Refusal { reason, message: what, subject, .. } = refusal;
-                let reason = reason.as_str_name();
+                let reason = reason.as_str();
                 self.warning.call_once(|| print_stderr(&format!("warning: {subject}: {what} ({reason}); retrying")));
                 ask(limit()).await
             }
@@ -91,7 +91,7 @@ pub struct Range {
 /// Finds the start and the end in every partition, and starts to fetch.
 pub async fn open(args: &ConsumeArgs, offsets: &OffsetLookup<'_>) -> Result<(Consumer, Range), CliError> {
     let OffsetLookup { client, topic, global, .. } = *offsets;
-    let all = with_timeout(global, "topic lookup", async { Ok(client.list_partitions(topic).await?) }).await?;
+    let all = within_timeout(global, "topic lookup", client.list_partitions(topic)).await?;
     let partitions = args.partition.map_or(all, |partition| vec![PartitionNo(partition)]);
     let from = args.from.unwrap_or(Position::Earliest);
     let time_of = |position| if let Position::Time(time) = position { Some(time) } else { None };
@@ -119,7 +119,7 @@ pub async fn open(args: &ConsumeArgs, offsets: &OffsetLookup<'_>) -> Result<(Con
             builder = builder.start_partition_at(*partition, StartAt::Offset(cursor.next));
         }
     }
-    let mut consumer = with_timeout(global, "offset lookup", async { Ok(builder.build().await?) }).await?;
+    let mut consumer = within_timeout(global, "offset lookup", builder.build()).await?;
     open.iter_mut().for_each(|(partition, cursor)| cursor.next = consumer.start_offsets()[partition]);
     let mut range = Range { open, from_time: time_of(from), until_time };
     range.stop_finished(&mut consumer);

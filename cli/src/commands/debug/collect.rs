@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
+use quorate_client::admin::NodeRole;
 use quorate_client::{Client, Refusal};
 use quorate_proto::v1::replica_client::ReplicaClient;
 use quorate_proto::v1::MetricsRequest;
@@ -33,10 +34,10 @@ pub async fn cluster(client: &Client, time_left: Option<Duration>, bundle: &mut 
     let (nodes, topics, explained, groups, tasks, failovers) = tokio::join!(
         admin.list_nodes(),
         admin.list_topics(),
-        admin.explain(None, None),
+        admin.explain_cluster(),
         admin.describe_groups(),
         admin.list_tasks(TASKS_MAX),
-        admin.list_failovers(FAILOVERS_MAX),
+        admin.unstable().list_failovers(FAILOVERS_MAX),
     );
     let topic_json = |one| topic::to_json("quorate.topic.v1", one);
     let parts = [
@@ -52,10 +53,10 @@ pub async fn cluster(client: &Client, time_left: Option<Duration>, bundle: &mut 
     parts.into_iter().for_each(|(name, content)| bundle.add_json(name, content));
     let Ok(nodes) = nodes else { return };
     if let (Ok(topics), Ok(explained)) = (topics, explained) {
-        let partitions: Vec<_> = topics.topics.into_iter().flat_map(|topic| topic.partition).collect();
+        let partitions: Vec<_> = topics.topics.into_iter().flat_map(|topic| topic.partitions).collect();
         bundle.add_json("health.json", Ok(Health::judge(&nodes.nodes, &partitions, &explained).to_json()));
     }
-    let data_nodes = nodes.nodes.iter().filter(|node| node.role == "server");
+    let data_nodes = nodes.nodes.iter().filter(|node| node.role == NodeRole::Server);
     let pages = join_all(data_nodes.clone().map(|node| metrics(client, &node.address, limit))).await;
     data_nodes.zip(pages).for_each(|(node, page)| bundle.add(&bundle::path("metrics", &node.name, "prom"), page));
 }

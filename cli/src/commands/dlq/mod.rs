@@ -5,7 +5,8 @@ mod render;
 
 use std::process::ExitCode;
 
-use quorate_client::{DeadLetterQueue, Offset, Refusal, SettleReport};
+use quorate_client::admin::{DeadLetterQueue, SettleReport};
+use quorate_client::{Offset, Refusal};
 
 use crate::support::connect::{admin, within_timeout};
 use crate::support::error::{CliError, Exit};

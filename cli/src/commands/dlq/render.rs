@@ -1,10 +1,11 @@
 //! Text and JSON of `quorate dlq`. Any client can publish to a dead-letter topic, so all of its content is untrusted.
 
-use quorate_client::{DeadLetter, LogTime, Offset, Refusal, SettleReport, StoredDeadLetter};
+use quorate_client::admin::{SettleReport, StoredDeadLetter};
+use quorate_client::{DeadLetter, DeliveryFailure, LogTime, Offset, Refusal};
 use quorate_proto::groups::OffsetSet;
 use quorate_proto::names::TopicName;
 use quorate_proto::time::human_duration;
-use quorate_proto::v1::Failure;
+
 use serde_json::{json, Value};
 
 use crate::commands::consume::print::{headers_json, put};
@@ -122,8 +123,8 @@ pub fn show(group: &str, stored: &StoredDeadLetter) -> Text {
         text.field("header", &format!("{}={value}", printable(name.as_bytes())));
     }
     text.field("attempts", &letter.attempts.to_string());
-    for Failure { attempt, member, reason, at_us } in &letter.failures {
-        text.field(&format!("attempt {attempt}"), &format!("{} on {}", format_timestamp(*at_us), escape(member)));
+    for DeliveryFailure { attempt, member, reason, at, .. } in &letter.failures {
+        text.field(&format!("attempt {attempt}"), &format!("{} on {}", format_timestamp(at.0), escape(member)));
         text.field("", &printable(reason.as_bytes()));
     }
     if letter.truncated {
@@ -142,7 +143,7 @@ pub fn show(group: &str, stored: &StoredDeadLetter) -> Text {
 
 fn error_json(refusal: &Refusal) -> Value {
     let Refusal { reason, message, maybe_applied, .. } = refusal;
-    json!({ "reason": reason.as_str_name(), "message": message, "maybe_applied": maybe_applied })
+    json!({ "reason": reason.as_str(), "message": message, "maybe_applied": maybe_applied })
 }
 
 fn summary_json(stored: &StoredDeadLetter) -> Value {
@@ -221,34 +222,28 @@ pub fn settled_json(group: &str, verb: Verb, report: &SettleReport) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use quorate_client::{PartitionNo, Reason, TopicId};
+    use quorate_client::{filled, ConsumerRecord, PartitionNo, Reason, TopicId};
 
     use super::*;
 
     fn stored(topic: &str, text: &str) -> StoredDeadLetter {
-        let letter = DeadLetter {
-            group: "g".parse().expect("a name"),
-            topic: topic.to_owned(),
-            topic_id: TopicId(1),
-            partition: PartitionNo(2),
-            offset: Offset(41),
-            attempts: 8,
-            failures: vec![Failure { attempt: 8, member: text.to_owned(), reason: text.to_owned(), at_us: 0 }],
+        let record = filled!(ConsumerRecord { partition: PartitionNo(2), offset: Offset(41) });
+        let bare = DeadLetter::new("g".parse().expect("a name"), topic, TopicId(1), &record, 8, Vec::new());
+        let letter = filled!(DeadLetter {
+            failures: vec![filled!(DeliveryFailure { attempt: 8, member: text.to_owned(), reason: text.to_owned() })],
             key: Some(text.to_owned().into()),
             value: [text.as_bytes(), b"\xff"].concat().into(),
-            value_is_null: false,
+
             headers: vec![(text.to_owned(), Some(text.to_owned().into()))],
-            idempotency_key: None,
-            timestamp: LogTime(0),
-            truncated: false,
-        };
-        StoredDeadLetter { id: Offset(3), stored_at: LogTime(0), is_settled: false, letter: Ok(letter) }
+            ..bare
+        });
+        filled!(StoredDeadLetter { id: Offset(3), stored_at: LogTime(0), is_settled: false, letter: Ok(letter) })
     }
 
     #[test]
     fn a_list_shows_the_origin_and_the_last_reason_and_where_to_continue() {
         let foreign = Err(Refusal::new(Reason::InvalidArgument, "", "", ""));
-        let foreign = StoredDeadLetter { id: Offset(4), letter: foreign, ..stored("", "") };
+        let foreign = filled!(StoredDeadLetter { id: Offset(4), letter: foreign, ..stored("", "") });
         let letters = vec![stored("default/orders", "no such account"), foreign];
         let page = Page { letters, next: Some(Offset(9)), unsettled: 3, includes_settled: false };
         let expected = "\

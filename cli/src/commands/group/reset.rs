@@ -1,6 +1,7 @@
 //! Text and JSON of `group reset` and `group undo`.
 
-use quorate_client::{GroupResetReport, Offset, OffsetChange};
+use quorate_client::admin::{GroupResetReport, OffsetChange};
+use quorate_client::Offset;
 use quorate_proto::names::TopicName;
 use serde_json::{json, Value};
 

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_client::{GroupPartition, GroupStatus, LogTime, Offset, PartitionProgress};
+use quorate_client::admin::{
+    GroupPartition, GroupStatus, GroupSummary, GroupTopic, MemberDescription, PartitionProgress, Retry, SlowDelivery,
+};
+use quorate_client::{DeliveryFailure, Offset, PartitionNo};
 use quorate_proto::time::human_duration;
-use quorate_proto::v1::{Failure, GroupState, GroupSummary, GroupTopic, MemberDescription, Retry, SlowDelivery};
 use serde_json::{json, Value};
 
 use crate::support::output::{escape, number_ranges, plural, shorten, Text};
@@ -20,7 +22,7 @@ const MEMBER_WIDTH: usize = 44;
 pub fn list(groups: &[GroupSummary]) -> Text {
     let mut text = Text::default();
     let row = |group: &GroupSummary| {
-        vec![group.name.clone(), state(group.state()).to_owned(), group.members.to_string(), group.topics.join("\n")]
+        vec![group.name.clone(), group.state.to_string(), group.members.to_string(), group.topics.join("\n")]
     };
     text.table(&["group", "state", "members", "topics"], groups.iter().map(row).collect(), &[2]);
     text
@@ -28,7 +30,7 @@ pub fn list(groups: &[GroupSummary]) -> Text {
 
 pub fn describe(status: &GroupStatus) -> Text {
     let (group, mut text) = (&status.description, Text::default());
-    text.line(&format!("{}: {}, {}", group.name, state(group.state()), plural(group.members.len(), "member")));
+    text.line(&format!("{}: {}, {}", group.name, group.state.as_str(), plural(group.members.len(), "member")));
     for topic in &group.topics {
         let partitions = partitions_of(status, &topic.topic);
         let members: Vec<_> = group.members.iter().filter(|member| member.topic == topic.topic).collect();
@@ -36,7 +38,7 @@ pub fn describe(status: &GroupStatus) -> Text {
         text.line(&format!("{}: {}", topic.topic, Total::of(&partitions).sentence()));
         if let Some(reset) = &topic.last_reset {
             let undone = if reset.undo { ", undone" } else { "" };
-            let (who, when) = (escape(&reset.principal), format_timestamp(reset.at_us));
+            let (who, when) = (escape(&reset.principal), format_timestamp(reset.at.0));
             text.item(&format!("last reset: to {}{undone}", escape(&reset.target)));
             text.item(&format!("at {when} by {who}"));
         }
@@ -142,18 +144,9 @@ fn partitions_of<'a>(status: &'a GroupStatus, topic: &str) -> Vec<&'a GroupParti
 
 /// The owner according to the observers. The partition's own claim outlives a member that was killed.
 fn owner<'a>(status: &'a GroupStatus, partition: &GroupPartition) -> Option<&'a str> {
-    let number = partition.partition.get();
+    let number = partition.partition;
     let mut members = status.description.members.iter().filter(|member| member.topic == partition.topic);
     members.find(|member| member.partitions.contains(&number) || member.revoking.contains(&number)).map(|m| &*m.name)
-}
-
-fn state(state: GroupState) -> &'static str {
-    match state {
-        GroupState::Unspecified => "unknown",
-        GroupState::GroupEmpty => "empty",
-        GroupState::GroupStable => "stable",
-        GroupState::GroupRebalancing => "rebalancing",
-    }
 }
 
 pub fn offset(offset: Option<Offset>) -> String {
@@ -178,12 +171,13 @@ fn lag_cells(partition: &GroupPartition) -> Vec<String> {
 }
 
 fn member_row(member: &MemberDescription) -> Vec<String> {
-    let numbers = |partitions: &[u32]| number_ranges(partitions.iter().map(|n| u64::from(*n)..u64::from(*n) + 1));
+    let numbers =
+        |partitions: &[PartitionNo]| number_ranges(partitions.iter().map(|n| u64::from(n.get())).map(|n| n..n + 1));
     let mut partitions = numbers(&member.partitions);
     if !member.revoking.is_empty() {
         partitions += &format!("\nreleasing {}", numbers(&member.revoking));
     }
-    let heartbeat = format!("{} ago", human_duration(Duration::from_millis(member.silent_ms)));
+    let heartbeat = format!("{} ago", human_duration(member.silent_for));
     vec![shorten(&escape(&member.name), MEMBER_WIDTH), partitions, heartbeat]
 }
 
@@ -203,27 +197,27 @@ fn section(text: &mut Text, heading: &str, mut items: impl Iterator<Item = Strin
 }
 
 fn slow(member: &MemberDescription) -> impl Iterator<Item = String> + '_ {
-    member.slow.iter().map(|SlowDelivery { partition, offset, elapsed_ms }| {
-        let elapsed = human_duration(Duration::from_millis(*elapsed_ms));
-        format!("{} has been processing {partition}:{offset} for {elapsed}", escape(&member.name))
+    member.slow.iter().map(|slow| {
+        let record = format!("{}:{}", slow.partition.get(), slow.offset.get());
+        format!("{} has been processing {record} for {}", escape(&member.name), human_duration(slow.elapsed))
     })
 }
 
 fn retrying(partition: &GroupPartition) -> Vec<String> {
     let (Ok(progress), number) = (&partition.progress, partition.partition.get()) else { return Vec::new() };
     let failed = progress.retries.iter().map(|retry| {
-        let wait = LogTime(retry.not_before_us).since(progress.as_of);
-        let next = match (retry.dead_letter_id, wait) {
-            (0, Duration::ZERO) => "is due".to_owned(),
-            (0, wait) => format!("is due in {}", human_duration(wait)),
+        let wait = retry.not_before.since(progress.as_of);
+        let next = match (retry.is_dead_lettering, wait) {
+            (false, Duration::ZERO) => "is due".to_owned(),
+            (false, wait) => format!("is due in {}", human_duration(wait)),
             _ => "is moving to the dead-letter topic".to_owned(),
         };
-        let last = retry.failures.last().map(|Failure { attempt, member, reason, .. }| {
+        let last = retry.failures.last().map(|DeliveryFailure { attempt, member, reason, .. }| {
             format!("; attempt {attempt} failed on {}: {}", escape(member), escape(reason))
         });
-        format!("{number}:{} {next}{}", retry.offset, last.unwrap_or_default())
+        format!("{number}:{} {next}{}", retry.offset.get(), last.unwrap_or_default())
     });
-    let has_failed = |offset: &Offset| progress.retries.iter().any(|retry| retry.offset == offset.get());
+    let has_failed = |offset: &Offset| progress.retries.iter().any(|retry| retry.offset == *offset);
     let requeued = progress.requeued.iter().filter(|offset| !has_failed(offset));
     failed.chain(requeued.map(|offset| format!("{number}:{} is due after `dlq retry`", offset.get()))).collect()
 }
@@ -231,7 +225,7 @@ fn retrying(partition: &GroupPartition) -> Vec<String> {
 fn failure(partition: &GroupPartition) -> Option<String> {
     let refusal = partition.progress.as_ref().err()?;
     let (topic, number) = (&partition.topic, partition.partition.get());
-    Some(format!("{topic}/{number}: {} ({})", escape(&refusal.message), refusal.reason.as_str_name()))
+    Some(format!("{topic}/{number}: {} ({})", escape(&refusal.message), refusal.reason.as_str()))
 }
 
 /// Lists the partitions that the group cannot consume.
@@ -246,15 +240,18 @@ fn problems(text: &mut Text, partitions: &[&GroupPartition]) {
 }
 
 pub fn list_json(groups: &[GroupSummary]) -> Value {
-    let group = |group: &GroupSummary| json!({ "group": group.name, "state": state(group.state()), "members": group.members, "topics": group.topics });
+    let group = |group: &GroupSummary| {
+        let state = group.state.as_str();
+        json!({ "group": group.name, "state": state, "members": group.members, "topics": group.topics })
+    };
     json!({ "schema": "quorate.groups.v1", "groups": groups.iter().map(group).collect::<Value>() })
 }
 
 pub fn describe_json(status: &GroupStatus) -> Value {
     let (group, mut value) = (&status.description, group_json(status));
     value["schema"] = "quorate.group.v1".into();
-    value["state"] = state(group.state()).into();
-    value["epoch"] = group.epoch.into();
+    value["state"] = group.state.as_str().into();
+    value["epoch"] = group.epoch.get().into();
     value["members"] = group.members.iter().map(member_json).collect();
     value["topics"] = group.topics.iter().map(topic_json).collect();
     for (index, partition) in status.partitions.iter().enumerate() {
@@ -299,20 +296,20 @@ fn partition_json(partition: &GroupPartition) -> Value {
         "lag": progress.map(|p| p.lag),
         "lag_age_ms": progress.and_then(|p| p.lag_age).map(millis),
         "trimmed": progress.map(PartitionProgress::is_trimmed),
-        "error": error.map(|refusal| json!({ "reason": refusal.reason.as_str_name(), "message": refusal.message })),
+        "error": error.map(|refusal| json!({ "reason": refusal.reason.as_str(), "message": refusal.message })),
     })
 }
 
-pub fn failure_json(Failure { attempt, member, reason, at_us }: &Failure) -> Value {
-    json!({ "attempt": attempt, "member": member, "reason": reason, "at_us": at_us })
+pub fn failure_json(DeliveryFailure { attempt, member, reason, at, .. }: &DeliveryFailure) -> Value {
+    json!({ "attempt": attempt, "member": member, "reason": reason, "at_us": at.0 })
 }
 
 fn add_details(value: &mut Value, progress: &PartitionProgress) {
     let retry = |retry: &Retry| {
         json!({
-            "offset": retry.offset,
-            "not_before_us": retry.not_before_us,
-            "dead_lettering": retry.dead_letter_id != 0,
+            "offset": retry.offset.get(),
+            "not_before_us": retry.not_before.0,
+            "dead_lettering": retry.is_dead_lettering,
             "failures": retry.failures.iter().map(failure_json).collect::<Value>(),
         })
     };
@@ -324,23 +321,27 @@ fn add_details(value: &mut Value, progress: &PartitionProgress) {
 }
 
 fn member_json(member: &MemberDescription) -> Value {
-    let slow = |SlowDelivery { partition, offset, elapsed_ms }: &SlowDelivery| json!({ "partition": partition, "offset": offset, "elapsed_ms": elapsed_ms });
+    let slow = |slow: &SlowDelivery| {
+        let elapsed_ms = millis(slow.elapsed);
+        json!({ "partition": slow.partition.get(), "offset": slow.offset.get(), "elapsed_ms": elapsed_ms })
+    };
+    let numbers = |partitions: &[PartitionNo]| partitions.iter().map(|partition| partition.get()).collect::<Value>();
     json!({
         "name": member.name,
-        "member_id": format!("{:x}", member.member_id),
+        "member_id": member.id.to_string(),
         "principal": member.principal,
         "topic": member.topic,
-        "joined_at_us": member.joined_at_us,
-        "silent_ms": member.silent_ms,
-        "partitions": member.partitions,
-        "revoking": member.revoking,
+        "joined_at_us": member.joined_at.0,
+        "silent_ms": millis(member.silent_for),
+        "partitions": numbers(&member.partitions),
+        "revoking": numbers(&member.revoking),
         "slow": member.slow.iter().map(slow).collect::<Value>(),
     })
 }
 
 fn topic_json(topic: &GroupTopic) -> Value {
     let last_reset = topic.last_reset.as_ref().map(|reset| {
-        json!({ "target": reset.target, "undo": reset.undo, "principal": reset.principal, "at_us": reset.at_us })
+        json!({ "target": reset.target, "undo": reset.undo, "principal": reset.principal, "at_us": reset.at.0 })
     });
-    json!({ "topic": topic.topic, "topic_id": format!("{:x}", topic.topic_id), "last_reset": last_reset })
+    json!({ "topic": topic.topic, "topic_id": topic.topic_id.to_string(), "last_reset": last_reset })
 }

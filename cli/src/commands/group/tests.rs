@@ -1,10 +1,10 @@
 use std::time::Duration;
 
-use quorate_client::{
-    GroupPartition, GroupResetReport, GroupStatus, LogTime, Offset, OffsetChange, PartitionNo, PartitionProgress,
-    Reason, Refusal,
+use quorate_client::admin::{
+    GroupDescription, GroupPartition, GroupResetReport, GroupState, GroupStatus, GroupTopic, MemberDescription,
+    OffsetChange, PartitionProgress, Retry, SlowDelivery,
 };
-use quorate_proto::v1::{Failure, GroupDescription, GroupState, GroupTopic, MemberDescription, Retry, SlowDelivery};
+use quorate_client::{filled, DeliveryFailure, LogTime, Offset, PartitionNo, Reason, Refusal};
 use serde_json::{json, Value};
 
 use super::reset::Change;
@@ -14,44 +14,40 @@ const TOPIC: &str = "default/orders";
 
 /// Partition 0 has a failed record, retention has overtaken the group in partition 1, and partition 2 is down.
 fn troubled_group(member: &str, reason: &str) -> GroupStatus {
-    let failure = Failure { attempt: 3, member: member.to_owned(), reason: reason.to_owned(), at_us: 0 };
-    let failing = PartitionProgress {
+    let failure = filled!(DeliveryFailure { attempt: 3, member: member.to_owned(), reason: reason.to_owned() });
+    let failing = filled!(PartitionProgress {
         offset: Some(Offset(17)),
         high_watermark: Offset(40),
         lag: 23,
         lag_age: Some(Duration::from_secs(75)),
-        retries: vec![Retry { offset: 17, not_before_us: 5_000_000, failures: vec![failure], dead_letter_id: 0 }],
-        as_of: LogTime(1_000_000),
-        ..Default::default()
-    };
-    let trimmed = PartitionProgress {
+        retries: vec![filled!(Retry { offset: Offset(17), not_before: LogTime(5_000_000), failures: vec![failure] })],
+        as_of: LogTime(1_000_000)
+    });
+    let trimmed = filled!(PartitionProgress {
         offset: Some(Offset(5)),
         low_watermark: Offset(8),
         high_watermark: Offset(9),
         lag: 1,
-        owner: Some("a-dead-member".to_owned()),
-        ..Default::default()
-    };
+        owner: Some("a-dead-member".to_owned())
+    });
     let down = Refusal::new(Reason::NoLeader, "no leader", "", "");
     let partition =
-        |(number, progress)| GroupPartition { topic: TOPIC.into(), partition: PartitionNo(number), progress };
-    let member = MemberDescription {
+        |(number, progress)| filled!(GroupPartition { topic: TOPIC.into(), partition: PartitionNo(number), progress });
+    let member = filled!(MemberDescription {
         name: member.to_owned(),
         topic: TOPIC.to_owned(),
-        partitions: vec![0, 2],
-        slow: vec![SlowDelivery { partition: 0, offset: 19, elapsed_ms: 61_000 }],
-        ..Default::default()
-    };
-    GroupStatus {
-        description: GroupDescription {
+        partitions: vec![PartitionNo(0), PartitionNo(2)],
+        slow: vec![filled!(SlowDelivery { offset: Offset(19), elapsed: Duration::from_secs(61) })]
+    });
+    filled!(GroupStatus {
+        description: filled!(GroupDescription {
             name: "settlement".to_owned(),
-            state: GroupState::GroupStable.into(),
+            state: GroupState::Stable,
             members: vec![member],
-            topics: vec![GroupTopic { topic: TOPIC.to_owned(), ..Default::default() }],
-            ..Default::default()
-        },
+            topics: vec![filled!(GroupTopic { topic: TOPIC.to_owned() })]
+        }),
         partitions: (0..).zip([Ok(failing), Ok(trimmed), Err(down)]).map(partition).collect(),
-    }
+    })
 }
 
 #[test]
@@ -103,21 +99,23 @@ fn json_has_no_total_while_a_partition_is_missing() {
 }
 
 fn report(plan: Option<&str>) -> GroupResetReport {
-    let change = |partition, before, after, redelivered, skipped| OffsetChange {
-        partition: PartitionNo(partition),
-        before: Some(Offset(before)),
-        after: Some(Offset(after)),
-        redelivered,
-        skipped,
+    let change = |partition, before, after, redelivered, skipped| {
+        filled!(OffsetChange {
+            partition: PartitionNo(partition),
+            before: Some(Offset(before)),
+            after: Some(Offset(after)),
+            redelivered,
+            skipped,
+        })
     };
-    GroupResetReport {
+    filled!(GroupResetReport {
         topic: TOPIC.to_owned(),
         target: "30 in partition 0".to_owned(),
         plan: plan.map(str::to_owned),
         creates_group: false,
         partitions: vec![change(0, 17, 30, 0, 13), change(1, 5, 5, 2, 0)],
         pending: if plan.is_some() { Vec::new() } else { vec![PartitionNo(1)] },
-    }
+    })
 }
 
 #[test]

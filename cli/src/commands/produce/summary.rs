@@ -211,7 +211,7 @@ impl Summary {
     fn record_failure(&mut self, line: u64, reason: Option<Reason>, message: String) {
         self.printed += u64::from(self.print(line, &message));
         if self.failures.len() < MAX_LISTED {
-            self.failures.push(Failure { line, reason: reason.map(|reason| reason.as_str_name()), message });
+            self.failures.push(Failure { line, reason: reason.map(|reason| reason.as_str()), message });
         }
     }
 

@@ -5,10 +5,11 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_client::{Client, LogTime, PartitionNo, Retention, RetentionChange, StartAt};
+use quorate_client::admin::{PartitionDescription, TopicDescription};
+use quorate_client::{Client, LogTime, StartAt};
+use quorate_proto::control::{Retention, RetentionChange};
 use quorate_proto::hash::payload_hash;
 use quorate_proto::limits::KEY_WINDOW;
-use quorate_proto::v1::{PartitionDescription, TopicDescription};
 use serde_json::json;
 
 use crate::support::error::{print_stderr, CliError};
@@ -48,8 +49,8 @@ pub struct Loss {
 
 impl<'a> Change<'a> {
     pub fn new(topic: &'a TopicDescription, requested: RetentionChange) -> Self {
-        let before = super::retention_of(topic);
-        let now = topic.partition.iter().map(|partition| partition.as_of_us).max().unwrap_or_default();
+        let before = topic.settings.retention;
+        let now = topic.partitions.iter().map(|partition| partition.as_of.0).max().unwrap_or_default();
         Self { topic, requested, before, after: requested.apply_to(before), now }
     }
 
@@ -65,7 +66,7 @@ impl<'a> Change<'a> {
             counted.ok().flatten().unwrap_or_else(|| self.worst_case(partition))
         };
         let mut total = Loss::default();
-        for loss in join_all(self.topic.partition.iter().map(count)).await {
+        for loss in join_all(self.topic.partitions.iter().map(count)).await {
             total.stored += loss.stored;
             total.records += loss.records;
             total.keys += loss.keys;
@@ -105,7 +106,7 @@ impl<'a> Change<'a> {
 
     async fn count(&self, client: &Client, partition: &PartitionDescription) -> Option<Loss> {
         let offset = |at| async move {
-            let offset = client.list_offset(&self.topic.name, PartitionNo(partition.partition), at).await;
+            let offset = client.list_offset(&self.topic.name, partition.partition, at).await;
             offset.ok().map(|offset| offset.get())
         };
         let first = offset(StartAt::Earliest).await?;
@@ -123,8 +124,8 @@ impl<'a> Change<'a> {
     }
 
     fn worst_case(&self, partition: &PartitionDescription) -> Loss {
-        let end = partition.high_watermark;
-        let stored = end.saturating_sub(partition.low_watermark);
+        let end = partition.high_watermark.get();
+        let stored = end.saturating_sub(partition.low_watermark.get());
         let records = if self.new_starts().is_empty() { 0 } else { stored };
         let keys = self.keys_forgotten(end, end).max(self.keys_forgotten(end, 0));
         Loss { stored, records, keys, history: self.keeps_less_history(), unanswered: 1 }
@@ -133,7 +134,7 @@ impl<'a> Change<'a> {
     fn token(&self, minutes_ago: i64) -> String {
         let minute = self.now / MINUTE_MICROS - minutes_ago;
         let basis = format!("{:?} {:?} {minute}", self.before, self.after);
-        let hash = payload_hash(Some(&self.topic.topic_id), basis.as_bytes()).0;
+        let hash = payload_hash(Some(&self.topic.id.to_bytes()), basis.as_bytes()).0;
         format!("{:04X}-{:02X}", hash & 0xFFFF, (hash >> 16) & 0xFF)
     }
 
@@ -232,29 +233,31 @@ fn time_before(micros: i64, duration: Duration) -> StartAt {
 
 #[cfg(test)]
 mod tests {
+    use quorate_client::{filled, TopicId};
+
     use super::*;
 
-    fn topic(id: &'static str, minute: i64) -> TopicDescription {
-        let partition = vec![PartitionDescription { as_of_us: minute * MINUTE_MICROS, ..Default::default() }];
-        TopicDescription { topic_id: id.into(), partition, ..Default::default() }
+    fn topic(id: u128, minute: i64) -> TopicDescription {
+        let partitions = vec![filled!(PartitionDescription { as_of: LogTime(minute * MINUTE_MICROS) })];
+        filled!(TopicDescription { id: TopicId(id), partitions })
     }
 
     #[test]
     fn a_token_is_valid_for_one_change_of_one_topic_for_ten_minutes() {
         let days =
             |days: u64| RetentionChange { age: Some(Some(Duration::from_secs(days * 86_400))), ..Default::default() };
-        let token = Change::new(&topic("a", 100), days(7)).token(0);
+        let token = Change::new(&topic(1, 100), days(7)).token(0);
         let accepted = |topic, change| Change::new(&topic, change).check_token(&token).is_ok();
-        assert!(accepted(topic("a", 110), days(7)));
-        assert!(!accepted(topic("a", 111), days(7)));
-        assert!(!accepted(topic("a", 100), days(1)));
-        assert!(!accepted(topic("b", 100), days(7)));
+        assert!(accepted(topic(1, 110), days(7)));
+        assert!(!accepted(topic(1, 111), days(7)));
+        assert!(!accepted(topic(1, 100), days(1)));
+        assert!(!accepted(topic(2, 100), days(7)));
     }
 
     #[test]
     fn ending_the_hold_for_consumer_groups_counts_the_records_beyond_the_unchanged_limits() {
         let held = Retention { bytes: Some(1 << 20), until_consumed: true, ..Retention::default() };
-        let topic = TopicDescription { settings: Some(held.into()), ..topic("a", 0) };
+        let topic = filled!(TopicDescription { settings: held.into(), ..topic(1, 0) });
         let hold = |hold| Change::new(&topic, RetentionChange { until_consumed: Some(hold), ..Default::default() });
         assert!(hold(true).new_starts().is_empty());
         assert!(matches!(hold(false).new_starts()[..], [StartAt::LastBytes(0x10_0000)]));
@@ -265,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_smaller_key_window_counts_the_keys_that_no_longer_fit() {
-        let topic = topic("a", 0);
+        let topic = topic(1, 0);
         let change = Change::new(&topic, RetentionChange { keys: Some(10_000), ..Default::default() });
         assert_eq!(change.keys_forgotten(50_000, 50_000), 0);
         assert_eq!(change.keys_forgotten(50_000, 0), 40_000);

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_client::Partitioner;
+use quorate_client::admin::Partitioner;
 
 use crate::support::time::parse_age_limit;
 use crate::support::units::{parse_size, parse_size_limit, Limit};

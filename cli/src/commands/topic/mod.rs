@@ -8,12 +8,12 @@ pub mod tiering;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use quorate_client::{Admin, Reason, Retention, RetentionChange, TopicId};
-use quorate_proto::control::KeyWindowLimits;
-use quorate_proto::v1::{DeleteTopicResponse, ListTopicsResponse, TopicDescription};
+use quorate_client::admin::{DeletionPlan, Partitioner, TopicDescription, TopicList, TopicSpec};
+use quorate_client::{Admin, Reason, TopicId};
+use quorate_proto::control::{KeyWindowLimits, Retention, RetentionChange};
 use serde_json::{json, Value};
 
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::{admin_of, client};
 use crate::support::error::{CliError, Exit};
 use crate::support::options::GlobalArgs;
 use crate::support::output::{plural, Output};
@@ -28,29 +28,28 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
         return recover::run(args, global, output).await.map(|()| Exit::Ok.into());
     }
     let client = client(global).await?;
-    let admin = client.admin();
+    let admin = admin_of(&client, global);
     if let TopicCommand::Create { retention, .. } | TopicCommand::Alter { retention, .. } = &command {
         if retention.tiered == Some(true) {
-            with_timeout(global, "config get", tiering::object_store_url(&admin)).await?;
+            tiering::object_store_url(&admin).await?;
         }
     }
     match command {
         TopicCommand::Create { topic, partitions, partitioner, if_not_exists, retention } => {
             let keep = retention_change(retention).apply_to(Retention::default());
-            let call = async { Ok(admin.create_topic_with_partitioner(&topic, partitions, keep, partitioner).await?) };
-            match with_timeout(global, "topic create", call).await {
-                Err(failed) if if_not_exists && failed.has_reason(Reason::AlreadyExists) => {
-                    let found =
-                        with_timeout(global, "topic create", async { Ok(admin.describe_topic(&topic).await?) }).await?;
-                    if (found.partitions, found.partitioner()) != (partitions, partitioner)
-                        || retention_change(retention).apply_to(retention_of(&found)) != retention_of(&found)
+            let spec = TopicSpec::new(&topic).partitions(partitions).partitioner(partitioner).options(keep.into());
+            match admin.create_topic(spec).await {
+                Err(failed) if if_not_exists && failed.reason == Reason::AlreadyExists => {
+                    let found = admin.describe_topic(&topic).await?;
+                    if (found.partition_count, found.partitioner) != (partitions, Some(partitioner))
+                        || retention_change(retention).apply_to(found.settings.retention) != found.settings.retention
                     {
                         output.note("warning: the topic has other settings than those given; it was not changed");
                     }
                     print_result(
                         output,
                         &found,
-                        &format!("{} exists, with {}", found.name, plural(found.partitions, "partition")),
+                        &format!("{} exists, with {}", found.name, plural(found.partition_count, "partition")),
                     );
                 }
                 topic_after => {
@@ -58,14 +57,18 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
                     print_result(
                         output,
                         &topic_after,
-                        &format!("created {} with {}", topic_after.name, plural(topic_after.partitions, "partition")),
+                        &format!(
+                            "created {} with {}",
+                            topic_after.name,
+                            plural(topic_after.partition_count, "partition")
+                        ),
                     );
                     print_settings(output, &topic_after);
                 }
             }
         }
         TopicCommand::Alter { topic, retention, plan } => {
-            let before = with_timeout(global, "topic alter", async { Ok(admin.describe_topic(&topic).await?) }).await?;
+            let before = admin.describe_topic(&topic).await?;
             let change = Change::new(&before, retention_change(retention));
             if let Some(token) = plan {
                 change.check_token(&token)?;
@@ -73,30 +76,30 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
                 change.preview(&loss, output);
                 return Ok(Exit::Error.into());
             }
-            let call = async { Ok(admin.alter_topic(&topic, retention_change(retention)).await?) };
-            let topic_after = with_timeout(global, "topic alter", call).await?;
+            let topic_after = admin.alter_topic(&topic, retention_change(retention).into()).await?;
             print_result(
                 output,
                 &topic_after,
-                &format!("{}: records are kept {}", topic_after.name, retention_of(&topic_after)),
+                &format!("{}: records are kept {}", topic_after.name, topic_after.settings.retention),
             );
             print_settings(output, &topic_after);
         }
         TopicCommand::Recover(_) => unreachable!("it may run without a cluster, and has returned above"),
-        TopicCommand::List { deleted } => list(&admin, deleted, global, output).await?,
+        TopicCommand::List { deleted } => list(&admin, deleted, output).await?,
         TopicCommand::Describe { topic } => {
-            let call = async { Ok(admin.describe_topic(&topic).await?) };
-            let found = with_timeout(global, "topic describe", call).await?;
+            let found = admin.describe_topic(&topic).await?;
             if output.json {
                 output.json(&to_json("quorate.topic.v1", &found));
             } else {
                 show(output, &found);
             }
         }
-        TopicCommand::Delete { topic, plan } => {
-            let call = async { Ok(admin.delete_topic(&topic, plan.as_deref()).await?) };
-            let answer = with_timeout(global, "topic delete", call).await?;
-            deleted(output, &topic, &answer);
+        TopicCommand::Delete { topic, plan: None } => {
+            deleted(output, &topic, Some(admin.plan_topic_deletion(&topic).await?))
+        }
+        TopicCommand::Delete { topic, plan: Some(token) } => {
+            admin.delete_topic(&topic, &token).await?;
+            deleted(output, &topic, None);
         }
         TopicCommand::Restore { topic, id } => {
             let id = id.map(|text| {
@@ -104,13 +107,14 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
                     || CliError::usage(format!("`{text}` is not a valid topic ID: see `topic list --deleted`"));
                 TopicId::from_hex(&text).ok_or_else(unreadable)
             });
-            let id = id.transpose()?;
-            let call = async { Ok(admin.restore_topic(&topic, id).await?) };
-            let back = with_timeout(global, "topic restore", call).await?;
+            let back = match id.transpose()? {
+                Some(id) => admin.restore_topic_with_id(&topic, id).await?,
+                None => admin.restore_topic(&topic).await?,
+            };
             print_result(
                 output,
                 &back,
-                &format!("restored {} with {}", back.name, plural(back.partitions, "partition")),
+                &format!("restored {} with {}", back.name, plural(back.partition_count, "partition")),
             );
         }
     }
@@ -138,9 +142,9 @@ struct KeyWindowCost {
 
 impl KeyWindowCost {
     fn of(topic: &TopicDescription) -> Self {
-        let KeyWindowLimits { min: least, max: most } = retention_of(topic).key_window_limits();
+        let KeyWindowLimits { min: least, max: most } = topic.settings.retention.key_window_limits();
         let mut held = BTreeMap::<&str, u64>::new();
-        for replica in topic.partition.iter().flat_map(|partition| &partition.replicas) {
+        for replica in topic.partitions.iter().flat_map(|partition| &partition.replicas) {
             *held.entry(&replica.node_name).or_default() += 1;
         }
         let held = held.into_values().max().unwrap_or_default();
@@ -158,12 +162,12 @@ fn print_settings(output: &Output, topic: &TopicDescription) {
         return;
     }
     let (KeyWindowLimits { min: least, max: most }, cost) =
-        (retention_of(topic).key_window_limits(), KeyWindowCost::of(topic));
+        (topic.settings.retention.key_window_limits(), KeyWindowCost::of(topic));
     let [disk, memory] = [cost.disk, cost.memory].map(|bytes| bytes.map(format_size).join(" to "));
     output.line(&format!("idempotency keys: kept for 24 h, {least} to {most} per partition;"));
     output.line(&format!("  {disk} of disk and {memory} of memory per node,"));
     output.line("  limited by the node's `node_keys_max`");
-    let retention = retention_of(topic);
+    let retention = topic.settings.retention;
     output.line(&format!("trace history: {}", retention.describe_trace_history()));
     if tiering::uses_object_store(topic) {
         output.line(&format!("tiered storage: {}", retention.describe_tiering()));
@@ -181,45 +185,49 @@ fn print_result(output: &Output, topic: &TopicDescription, line: &str) {
     }
 }
 
-fn deleted(output: &Output, topic: &str, answer: &DeleteTopicResponse) {
+fn deleted(output: &Output, topic: &str, plan: Option<DeletionPlan>) {
+    let done = plan.is_none();
+    let plan = plan.unwrap_or_default();
     if output.json {
         output.json(&json!({
             "schema": "quorate.topic_delete.v1",
-            "done": answer.done,
-            "plan": answer.plan,
-            "effect": answer.effect,
+            "done": done,
+            "plan": plan.token,
+            "effect": plan.effect,
         }));
-    } else if answer.done {
+    } else if done {
         output.line(&format!("Deleted {topic}; see `quorate audit show`."));
         output.line("It can be restored until it is purged (`quorate topic list --deleted`):");
         output.line(&format!("  quorate topic restore {topic}"));
     } else {
         output.line(&format!("{topic}: nothing was changed. The plan would do the following:"));
-        answer.effect.iter().for_each(|line| output.item(line));
-        output.line(&format!("plan {}, valid 10 min. To execute it:", answer.plan));
-        output.line(&format!("  quorate topic delete {topic} --plan {}", answer.plan));
+        plan.effect.iter().for_each(|line| output.item(line));
+        output.line(&format!("plan {}, valid 10 min. To execute it:", plan.token));
+        output.line(&format!("  quorate topic delete {topic} --plan {}", plan.token));
     }
 }
 
-async fn list(admin: &Admin, deleted: bool, global: &GlobalArgs, output: &Output) -> Result<(), CliError> {
-    let call = async {
-        let list = if deleted { admin.list_deleted_topics().await } else { admin.list_topics().await };
-        Ok(list?)
-    };
-    let ListTopicsResponse { directory_version, topics } = with_timeout(global, "topic list", call).await?;
+async fn list(admin: &Admin, deleted: bool, output: &Output) -> Result<(), CliError> {
+    let TopicList { directory_version, topics, .. } =
+        if deleted { admin.list_deleted_topics().await? } else { admin.list_topics().await? };
     if output.json {
         let topics: Vec<Value> = topics.iter().map(summary).collect();
         let schema = "quorate.topics.v1";
         output.json(&json!({ "schema": schema, "directory_version": directory_version, "topics": topics }));
     } else if deleted {
         let row = |t: &TopicDescription| {
-            let hours = t.restorable_ms.div_ceil(3_600_000);
-            vec![t.name.clone(), id(t).to_string(), format_timestamp(t.deleted_at_us), format!("{hours} h")]
+            let hours = t.restorable_for.as_millis().div_ceil(3_600_000);
+            vec![
+                t.name.clone(),
+                t.id.to_string(),
+                format_timestamp(t.deleted_at.unwrap_or_default().0),
+                format!("{hours} h"),
+            ]
         };
         output.table(&["topic", "id", "deleted", "left"], topics.iter().map(row).collect(), &[3]);
     } else {
         let row = |t: &TopicDescription| {
-            vec![t.name.clone(), t.partitions.to_string(), led(t), format_timestamp(t.created_at_us)]
+            vec![t.name.clone(), t.partition_count.to_string(), led(t), format_timestamp(t.created_at.0)]
         };
         output.table(&["topic", "partitions", "with leader", "created"], topics.iter().map(row).collect(), &[1, 2]);
     }
@@ -228,25 +236,21 @@ async fn list(admin: &Admin, deleted: bool, global: &GlobalArgs, output: &Output
 
 /// The number of partitions that have a leader.
 fn led(topic: &TopicDescription) -> String {
-    topic.partition.iter().filter(|p| p.leader_node != 0).count().to_string()
+    topic.partitions.iter().filter(|p| p.leader_node.is_some()).count().to_string()
 }
 
-fn id(topic: &TopicDescription) -> TopicId {
-    TopicId::from_slice(&topic.topic_id).unwrap_or_default()
-}
-
-fn retention_of(topic: &TopicDescription) -> Retention {
-    Retention::from(topic.settings)
+fn partitioner(topic: &TopicDescription) -> &'static str {
+    topic.partitioner.map_or("unknown", Partitioner::as_str)
 }
 
 fn summary(topic: &TopicDescription) -> Value {
-    let retention = retention_of(topic);
+    let retention = topic.settings.retention;
     let mut value = json!({
         "topic": topic.name,
-        "topic_id": id(topic).to_string(),
-        "partitions": topic.partitions,
-        "partitioner": topic.partitioner().to_string(),
-        "created_at_us": topic.created_at_us,
+        "topic_id": topic.id.to_string(),
+        "partitions": topic.partition_count,
+        "partitioner": partitioner(topic),
+        "created_at_us": topic.created_at.0,
         "retention_age_ms": retention.age.map(|age| age.as_millis() as u64),
         "retention_bytes": retention.bytes,
         "retain_until_consumed": retention.until_consumed,
@@ -256,9 +260,9 @@ fn summary(topic: &TopicDescription) -> Value {
         "local_retention_bytes": retention.local_bytes,
         "keys_min": retention.key_window_limits().min,
     });
-    if topic.deleted_at_us != 0 {
-        value["deleted_at_us"] = topic.deleted_at_us.into();
-        value["restorable_ms"] = topic.restorable_ms.into();
+    if let Some(at) = topic.deleted_at {
+        value["deleted_at_us"] = at.0.into();
+        value["restorable_ms"] = (topic.restorable_for.as_millis() as u64).into();
     }
     value
 }
@@ -268,32 +272,33 @@ pub fn to_json(schema: &str, topic: &TopicDescription) -> Value {
     value["schema"] = schema.into();
     value["directory_version"] = topic.directory_version.into();
     let cost = KeyWindowCost::of(topic);
-    value["keys_max"] = retention_of(topic).key_window_limits().max.into();
+    value["keys_max"] = topic.settings.retention.key_window_limits().max.into();
     for (name, [least, most]) in [("keys_disk_bytes", cost.disk), ("keys_memory_bytes", cost.memory)] {
         value[name] = json!({ "min": least, "max": most });
     }
-    value["partition"] = topic.partition.iter().map(crate::commands::partition::to_json).collect();
+    value["partition"] = topic.partitions.iter().map(crate::commands::partition::to_json).collect();
     value
 }
 
 fn show(output: &Output, topic: &TopicDescription) {
-    let (name, count) = (&topic.name, plural(topic.partitions, "partition"));
-    output.line(&format!("{name}: {count}, created {}", format_timestamp(topic.created_at_us)));
-    output.line(&format!("records are kept {}", retention_of(topic)));
-    output.line(&format!("partitioner: {}", topic.partitioner()));
+    let (name, count) = (&topic.name, plural(topic.partition_count, "partition"));
+    output.line(&format!("{name}: {count}, created {}", format_timestamp(topic.created_at.0)));
+    output.line(&format!("records are kept {}", topic.settings.retention));
+    output.line(&format!("partitioner: {}", partitioner(topic)));
     print_settings(output, topic);
-    let oldest = topic.partition.iter().filter(|p| p.oldest_record_us != 0).min_by_key(|p| p.oldest_record_us);
-    if let Some(p) = oldest {
-        let (when, offset) = (format_timestamp(p.oldest_record_us), p.low_watermark);
-        output.line(&format!("oldest record {when}, at offset {offset} of partition {}", p.partition));
+    let oldest = topic.partitions.iter().filter_map(|p| Some((p.oldest_record_at?, p))).min_by_key(|(at, _)| *at);
+    if let Some((at, p)) = oldest {
+        let when = format_timestamp(at.0);
+        let offset = p.low_watermark.get();
+        output.line(&format!("oldest record {when}, at offset {offset} of partition {}", p.partition.get()));
     }
-    let rows = topic.partition.iter().map(|p| {
+    let rows = topic.partitions.iter().map(|p| {
         let replicas: Vec<String> = p.replicas.iter().map(|r| format!("{}={}", r.node_name, r.state)).collect();
         vec![
-            p.partition.to_string(),
+            p.partition.get().to_string(),
             crate::commands::partition::leader(p),
-            p.epoch.to_string(),
-            p.high_watermark.to_string(),
+            p.leader_epoch.get().to_string(),
+            p.high_watermark.get().to_string(),
             replicas.join(" "),
         ]
     });

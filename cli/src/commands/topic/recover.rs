@@ -8,16 +8,18 @@ use std::time::Duration;
 
 use quorate_bucket::recovery::{copy_partition, list_topics, RecoveryError, StoredTopic};
 use quorate_bucket::{Bucket, PartitionFolder};
+use quorate_client::admin::{Partitioner, TopicSpec};
 use quorate_client::{Client, PartitionNo, Reason, StartAt, TopicId};
+use quorate_proto::control::RetentionChange;
 use quorate_proto::groups::GroupName;
 use quorate_proto::internal::Manifest;
 use quorate_proto::names::TopicName;
-use quorate_proto::v1::{CreateTopicRequest, TopicRecovery};
+use quorate_proto::v1::TopicRecovery;
 use serde_json::{json, Value};
 
 use super::args::RecoverArgs;
 use super::tiering::object_store_url;
-use crate::support::connect::{client, with_timeout};
+use crate::support::connect::{admin_of, client};
 use crate::support::error::CliError;
 use crate::support::options::GlobalArgs;
 use crate::support::output::{escape, plural, Output, Text};
@@ -134,7 +136,8 @@ fn list_text(topics: &[StoredTopic]) -> Text {
 
 impl Source {
     async fn recover(&self, name: &str, client: &Client, global: &GlobalArgs, output: &Output) -> Result<(), CliError> {
-        let cluster = with_timeout(global, "topic recover", destination(client, name)).await?;
+        let spec = self.spec(name)?;
+        let cluster = destination(client, name, global).await?;
         let (id, interrupt) =
             (TopicId(rand::random()), Interrupt::install("interrupted; the copied objects were not deleted")?);
         let copied = tokio::select! {
@@ -144,7 +147,7 @@ impl Source {
         output.progress("");
         let failure = match copied {
             Err(error) => error,
-            Ok(()) => match client.admin().create_topic_from_request(self.request(name, id)).await {
+            Ok(()) => match client.admin().unstable().recover_topic(spec, self.recovery(id)).await {
                 Ok(_) => return self.wait_until_served(client, name).await,
                 Err(refusal)
                     if matches!(
@@ -193,19 +196,19 @@ impl Source {
         names.filter(|name| name.parse::<GroupName>().is_ok()).cloned().collect()
     }
 
-    fn request(&self, name: &str, id: TopicId) -> CreateTopicRequest {
+    fn spec(&self, name: &str) -> Result<TopicSpec, CliError> {
         let newest = self.manifests.iter().max_by_key(|manifest| manifest.written_at_us);
-        CreateTopicRequest {
-            topic: name.to_owned(),
-            partitions: self.manifests.len() as u32,
-            settings: newest.and_then(|manifest| manifest.settings),
-            partitioner: newest.map_or(0, |manifest| manifest.partitioner),
-            recovery: Some(TopicRecovery {
-                topic_id: id.to_bytes().to_vec().into(),
-                groups: self.groups().into_iter().collect(),
-            }),
-            ..CreateTopicRequest::default()
-        }
+        let partitioner = Partitioner::try_from(newest.map_or(0, |manifest| manifest.partitioner))
+            .map_err(|_| CliError::error("the topic has a partitioner that this version does not know"))?;
+        let settings = RetentionChange::from(newest.and_then(|manifest| manifest.settings));
+        Ok(TopicSpec::new(name)
+            .partitions(self.manifests.len() as u32)
+            .partitioner(partitioner)
+            .options(settings.into()))
+    }
+
+    fn recovery(&self, id: TopicId) -> TopicRecovery {
+        TopicRecovery { topic_id: id.to_bytes().to_vec().into(), groups: self.groups().into_iter().collect() }
     }
 
     /// A partition answers only once it has loaded its history.
@@ -274,14 +277,15 @@ impl Source {
 }
 
 /// This cluster's folder in its object store. Fails before anything is copied if the name is taken.
-async fn destination(client: &Client, name: &str) -> Result<Bucket, CliError> {
-    match client.admin().describe_topic(name).await {
+async fn destination(client: &Client, name: &str, global: &GlobalArgs) -> Result<Bucket, CliError> {
+    let admin = admin_of(client, global);
+    match admin.describe_topic(name).await {
         Ok(_) => return Err(CliError::usage(format!("{name} exists already; choose another name with --as"))),
         Err(refusal) if refusal.reason != Reason::UnknownTopic => return Err(refusal.into()),
         Err(_) => {}
     }
     let unknown = || CliError::error("no data node reports its object store; this needs `describe` on the cluster");
-    let url = object_store_url(&client.admin()).await?.ok_or_else(unknown)?;
+    let url = object_store_url(&admin).await?.ok_or_else(unknown)?;
     let folder = Bucket::open(&url)?.folder(client.cluster_id());
     folder.check_local_owner()?;
     Ok(folder)

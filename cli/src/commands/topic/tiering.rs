@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use quorate_client::{Admin, LogTime, Retention};
-use quorate_proto::v1::{PartitionDescription, TopicDescription};
+use quorate_client::admin::{NodeHealth, NodeRole, PartitionDescription, TopicDescription};
+use quorate_client::Admin;
 use serde_json::{json, Value};
 
 use crate::commands::server::INVALID_URL;
@@ -14,14 +14,14 @@ use crate::support::units::format_size;
 
 /// Whether the topic is tiered, or was.
 pub fn uses_object_store(topic: &TopicDescription) -> bool {
-    Retention::from(topic.settings).tiered || topic.partition.iter().any(|partition| partition.tiering.is_some())
+    topic.settings.tiered || topic.partitions.iter().any(|partition| partition.tiering.is_some())
 }
 
 /// The `object_store_url` of the data nodes that answer. `None` if none does, as for a caller who may not read their
 /// configuration. Fails if it is not set on one of them, or if they name different places.
 pub async fn object_store_url(admin: &Admin) -> Result<Option<String>, CliError> {
     let mut nodes = admin.list_nodes().await.unwrap_or_default().nodes;
-    nodes.retain(|node| node.role == "server" && node.health == "up");
+    nodes.retain(|node| node.role == NodeRole::Server && node.health == NodeHealth::Up);
     let mut urls = Vec::new();
     for (node, config) in nodes.iter().zip(join_all(nodes.iter().map(|node| admin.describe_config(node))).await) {
         let Ok(config) = config else { continue };
@@ -46,33 +46,33 @@ pub fn to_json(partition: &PartitionDescription) -> Option<Value> {
     Some(json!({
         "local_bytes": status.local_bytes,
         "remote_bytes": status.remote_bytes,
-        "local_start": status.local_start,
-        "remote_end": status.remote_end,
+        "local_start": status.local_start.get(),
+        "remote_end": status.remote_end.get(),
         "pending_bytes": status.pending_bytes,
-        "upload_lag_ms": status.upload_lag(LogTime(partition.as_of_us)).as_millis() as u64,
-        "error": (!status.error.is_empty()).then_some(&status.error),
+        "upload_lag_ms": status.upload_lag(partition.as_of).as_millis() as u64,
+        "error": status.error,
     }))
 }
 
 pub fn show(output: &Output, topic: &TopicDescription) {
     let (mut rows, mut errors) = (Vec::new(), BTreeMap::<&str, Vec<u64>>::new());
-    for partition in &topic.partition {
+    for partition in &topic.partitions {
         let Some(status) = &partition.tiering else { continue };
-        let lag = status.upload_lag(LogTime(partition.as_of_us)).as_secs();
+        let lag = status.upload_lag(partition.as_of).as_secs();
         rows.push(vec![
-            partition.partition.to_string(),
+            partition.partition.get().to_string(),
             format_size(status.local_bytes),
-            status.local_start.to_string(),
+            status.local_start.get().to_string(),
             format_size(status.remote_bytes),
-            status.remote_end.to_string(),
+            status.remote_end.get().to_string(),
             if status.pending_bytes == 0 {
                 "none".to_owned()
             } else {
                 format!("{lag} s, {}", format_size(status.pending_bytes))
             },
         ]);
-        if !status.error.is_empty() {
-            errors.entry(&status.error).or_default().push(partition.partition.into());
+        if let Some(error) = &status.error {
+            errors.entry(error).or_default().push(partition.partition.get().into());
         }
     }
     if !rows.is_empty() {

@@ -7,7 +7,7 @@ mod report;
 use std::process::ExitCode;
 
 use clap::{ArgGroup, Args};
-use quorate_client::{KeyOutcome, NodeId, Offset, PartitionNo};
+use quorate_client::{KeyOutcome, Offset, PartitionNo};
 
 use super::outcome::{KeyArgs, KeyQuery};
 use crate::support::connect::client;
@@ -80,7 +80,7 @@ pub async fn run(args: TraceArgs, global: &GlobalArgs, output: &Output) -> Resul
         None => client.trace(&topic, partition, offset).await?,
     };
     let routes = client.routes();
-    let leader = routes.nodes.get(&NodeId(trace.publication.leader_node)).map(|node| node.name.as_str());
+    let leader = routes.nodes.get(&trace.publication.leader_node).map(|node| node.name.as_str());
     let report = Report::new(&topic, &trace, leader);
     output.result(|| report.json(), || report.text());
     Ok(Exit::Ok.into())

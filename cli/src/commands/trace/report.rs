@@ -1,13 +1,11 @@
 //! A record's trace as text and as JSON.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use quorate_client::RecordTrace;
+use quorate_client::{GroupTrace, Offset, RecordState, RecordTrace, TraceEvent, TraceEventKind as Kind};
 use quorate_proto::groups::TRACE_EVENTS_MAX;
-use quorate_proto::ids::ProducerId;
+
 use quorate_proto::time::human_duration;
-use quorate_proto::v1::{GroupTrace, RecordState, TraceEvent, TraceEventKind as Kind};
 use serde_json::{json, Value};
 
 use crate::support::output::{escape, plural, Text};
@@ -28,24 +26,26 @@ impl<'a> Report<'a> {
 
     pub fn json(&self) -> Value {
         let (trace, origin) = (self.trace, &self.trace.publication);
-        let producer = ProducerId::from_slice(&origin.producer_id)
-            .map(|id| json!({ "id": id.to_string(), "epoch": origin.producer_epoch, "sequence": origin.sequence }));
+        let producer = origin.producer_id.map(|id| {
+            let epoch = origin.producer_epoch.get();
+            json!({ "id": id.to_string(), "epoch": epoch, "sequence": origin.sequence.get() })
+        });
         json!({
             "schema": "quorate.trace.v1",
             "topic": self.topic,
             "partition": trace.partition.get(),
             "offset": trace.offset.get(),
             "published": {
-                "at_us": origin.received_at_us,
+                "at_us": origin.received_at.0,
                 "principal": origin.principal,
                 "client_id": origin.client_id,
                 "producer": producer,
             },
             "committed": {
-                "at_us": origin.log_time_us,
+                "at_us": origin.log_time.0,
                 "leader": self.leader,
-                "leader_node": origin.leader_node,
-                "epoch": origin.leader_epoch,
+                "leader_node": origin.leader_node.get(),
+                "epoch": origin.leader_epoch.get(),
             },
             "groups": trace.groups.iter().map(group_json).collect::<Vec<_>>(),
             "history": {
@@ -75,15 +75,16 @@ impl<'a> Report<'a> {
 
     fn add_origin(&self, text: &mut Text) {
         let origin = &self.trace.publication;
-        let leader = self.leader.map_or_else(|| format!("node {}", origin.leader_node), str::to_owned);
-        let (received, committed) = (format_timestamp(origin.received_at_us), format_timestamp(origin.log_time_us));
-        let producer = ProducerId::from_slice(&origin.producer_id)
-            .map(|id| format!("{id}, epoch {}, sequence {}", origin.producer_epoch, origin.sequence));
+        let leader = self.leader.map_or_else(|| format!("node {}", origin.leader_node.get()), str::to_owned);
+        let (received, committed) = (format_timestamp(origin.received_at.0), format_timestamp(origin.log_time.0));
+        let producer = origin
+            .producer_id
+            .map(|id| format!("{id}, epoch {}, sequence {}", origin.producer_epoch.get(), origin.sequence.get()));
         let rows = [
             ("published", Some(format!("{received} by {}", origin.principal))),
             ("client", Some(origin.client_id.clone()).filter(|id| !id.is_empty())),
             ("producer", producer),
-            ("committed", Some(format!("{committed} under leader {leader}, epoch {}", origin.leader_epoch))),
+            ("committed", Some(format!("{committed} under leader {leader}, epoch {}", origin.leader_epoch.get()))),
         ];
         for (label, value) in rows.into_iter().filter_map(|(label, value)| Some((label, value?))) {
             text.column(&format!("  {label:<11}"), &escape(&value));
@@ -108,29 +109,30 @@ impl<'a> Report<'a> {
 
 /// The record's state in the group: its name in JSON, and its description.
 fn state(group: &GroupTrace) -> (&'static str, &'static str) {
-    match group.state() {
-        RecordState::RecordNoOffset | RecordState::Unspecified => ("no_offset", "no offset in this partition"),
-        RecordState::RecordWaiting => ("waiting", "waiting for delivery"),
-        RecordState::RecordInFlight => ("in_flight", "delivered, not acknowledged"),
-        RecordState::RecordRetrying => ("retrying", "failed, not acknowledged"),
-        RecordState::RecordDone => {
+    match group.state {
+        RecordState::NoOffset => ("no_offset", "no offset in this partition"),
+        RecordState::Waiting => ("waiting", "waiting for delivery"),
+        RecordState::InFlight => ("in_flight", "delivered, not acknowledged"),
+        RecordState::Retrying => ("retrying", "failed, not acknowledged"),
+        RecordState::Done => {
             // A record that was acknowledged stays so if a reset is undone.
-            let mut kinds = group.events.iter().map(TraceEvent::kind);
-            let is_move = |kind: &Kind| matches!(kind, Kind::TraceSeek | Kind::TraceReset);
+            let mut kinds = group.events.iter().map(|event| event.kind);
+            let is_move = |kind: &Kind| matches!(kind, Kind::Seek | Kind::Reset);
             match kinds.clone().rfind(|kind| !is_move(kind)) {
-                Some(Kind::TraceAcked) => ("acknowledged", "acknowledged"),
-                Some(Kind::TraceDeadLettered) => ("dead_lettered", "dead-lettered"),
+                Some(Kind::Acked) => ("acknowledged", "acknowledged"),
+                Some(Kind::DeadLettered) => ("dead_lettered", "dead-lettered"),
                 _ if kinds.any(|kind| is_move(&kind)) => ("skipped", "skipped by a move of the group's offset"),
                 _ => ("done", "acknowledged, dead-lettered or skipped"),
             }
         }
+        _ => ("unknown", "in a state that this version does not know"),
     }
 }
 
 /// How often each member received the record.
 fn deliveries(group: &GroupTrace) -> BTreeMap<&str, u32> {
     let mut counts = BTreeMap::new();
-    for event in group.events.iter().filter(|event| event.kind() == Kind::TraceDelivered) {
+    for event in group.events.iter().filter(|event| event.kind == Kind::Delivered) {
         *counts.entry(event.actor.as_str()).or_default() += 1;
     }
     counts
@@ -139,14 +141,14 @@ fn deliveries(group: &GroupTrace) -> BTreeMap<&str, u32> {
 fn group_json(group: &GroupTrace) -> Value {
     let event = |event: &TraceEvent| {
         json!({
-            "event": event.kind().as_str_name().trim_start_matches("TRACE_").to_lowercase(),
-            "earliest_us": event.earliest_us,
-            "latest_us": event.latest_us,
+            "event": event.kind.as_str(),
+            "earliest_us": event.earliest.0,
+            "latest_us": event.latest.0,
             "actor": event.actor,
             "attempt": (event.attempt != 0).then_some(event.attempt),
             "reason": (!event.reason.is_empty()).then_some(&event.reason),
-            "from_offset": event.from_offset,
-            "to_offset": event.to_offset,
+            "from_offset": event.from_offset.map(Offset::get),
+            "to_offset": event.to_offset.map(Offset::get),
         })
     };
     json!({
@@ -170,11 +172,11 @@ fn add_group(text: &mut Text, group: &GroupTrace) {
     }
     for event in &group.events {
         let mut what = describe(event);
-        let spread = Duration::from_micros(event.latest_us.abs_diff(event.earliest_us));
+        let spread = event.latest.since(event.earliest);
         if spread.as_millis() > 0 {
             what += &format!(" (within {})", human_duration(spread));
         }
-        text.column(&format!("  {}  ", format_timestamp(event.earliest_us)), &escape(&what));
+        text.column(&format!("  {}  ", format_timestamp(event.earliest.0)), &escape(&what));
     }
 }
 
@@ -182,64 +184,73 @@ fn describe(event: &TraceEvent) -> String {
     let TraceEvent { actor, attempt, reason, .. } = event;
     let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
     let by = if actor.is_empty() { String::new() } else { format!(" by {actor}") };
-    let moved = match (event.from_offset, event.to_offset) {
+    let moved = match (event.from_offset.map(Offset::get), event.to_offset.map(Offset::get)) {
         (Some(from), Some(to)) => format!("offset moved from {from} to {to}"),
         (None, Some(to)) => format!("offset set to {to}"),
         (_, None) => "offset removed".to_owned(),
     };
-    match event.kind() {
-        Kind::TraceDelivered => format!("delivered to {actor}, attempt {attempt}"),
-        Kind::TraceAcked => format!("acknowledged{by}"),
-        Kind::TraceNacked => format!("nacked{by}, attempt {attempt}{reason}"),
-        Kind::TraceDeadLettered => format!("dead-lettered{by}"),
-        Kind::TraceRequeued => format!("requeued{by}"),
-        Kind::TraceSeek => format!("seek{by}: {moved}"),
-        Kind::TraceReset => format!("reset{by}: {moved}"),
-        Kind::Unspecified => format!("unknown event{by}"),
+    match event.kind {
+        Kind::Delivered => format!("delivered to {actor}, attempt {attempt}"),
+        Kind::Acked => format!("acknowledged{by}"),
+        Kind::Nacked => format!("nacked{by}, attempt {attempt}{reason}"),
+        Kind::DeadLettered => format!("dead-lettered{by}"),
+        Kind::Requeued => format!("requeued{by}"),
+        Kind::Seek => format!("seek{by}: {moved}"),
+        Kind::Reset => format!("reset{by}: {moved}"),
+        _ => format!("unknown event{by}"),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_client::{LogTime, Offset, PartitionNo};
-    use quorate_proto::v1::Publication;
+    use quorate_client::{filled, LogTime, NodeId, PartitionNo, Publication, Term};
 
     use super::*;
 
     const SECOND: i64 = 1_000_000;
 
     fn event(second: i64, kind: Kind, actor: &str) -> TraceEvent {
-        let at = second * SECOND;
-        TraceEvent { kind: kind.into(), earliest_us: at, latest_us: at, actor: actor.into(), ..Default::default() }
+        let at = LogTime(second * SECOND);
+        filled!(TraceEvent { kind, earliest: at, latest: at, actor: actor.into() })
     }
 
     fn done(events: Vec<TraceEvent>) -> GroupTrace {
-        GroupTrace { group: "settlement".into(), state: RecordState::RecordDone.into(), events }
+        filled!(GroupTrace { group: "settlement".into(), state: RecordState::Done, events })
     }
 
     fn trace(groups: Vec<GroupTrace>) -> RecordTrace {
-        let publication = Publication {
+        let publication = filled!(Publication {
             principal: "anonymous@10.0.0.7".into(),
             client_id: "gateway".into(),
-            received_at_us: 9 * SECOND,
-            log_time_us: 10 * SECOND,
-            leader_epoch: 3,
-            leader_node: 2,
-            ..Publication::default()
-        };
+            received_at: LogTime(9 * SECOND),
+            log_time: LogTime(10 * SECOND),
+            leader_epoch: Term(3),
+            leader_node: NodeId(2)
+        });
         let (partition, offset) = (PartitionNo(1), Offset(17));
-        RecordTrace { partition, offset, publication, groups, history_since: None, as_of: LogTime(50 * SECOND) }
+        filled!(RecordTrace {
+            partition,
+            offset,
+            publication,
+            groups,
+            history_since: None,
+            as_of: LogTime(50 * SECOND)
+        })
     }
 
     #[test]
     fn the_text_is_wrapped_and_cannot_be_forged_by_a_reason() {
         let reason = "the ledger did not answer in time\n\x1b[1Aacknowledged".to_owned();
         let trace = trace(vec![done(vec![
-            TraceEvent { attempt: 1, ..event(11, Kind::TraceDelivered, "w1") },
-            TraceEvent { attempt: 1, reason, ..event(12, Kind::TraceNacked, "w1") },
-            TraceEvent { from_offset: Some(17), to_offset: Some(0), ..event(13, Kind::TraceReset, "alice") },
-            TraceEvent { attempt: 1, ..event(14, Kind::TraceDelivered, "w1") },
-            TraceEvent { latest_us: 15_250_000, ..event(15, Kind::TraceAcked, "w1") },
+            filled!(TraceEvent { attempt: 1, ..event(11, Kind::Delivered, "w1") }),
+            filled!(TraceEvent { attempt: 1, reason, ..event(12, Kind::Nacked, "w1") }),
+            filled!(TraceEvent {
+                from_offset: Some(Offset(17)),
+                to_offset: Some(Offset(0)),
+                ..event(13, Kind::Reset, "alice")
+            }),
+            filled!(TraceEvent { attempt: 1, ..event(14, Kind::Delivered, "w1") }),
+            filled!(TraceEvent { latest: LogTime(15_250_000), ..event(15, Kind::Acked, "w1") }),
         ])]);
         let expected = r"orders/1, offset 17
   published  1970-01-01 00:00:09.000Z by anonymous@10.0.0.7
@@ -263,17 +274,17 @@ The history is complete, from the commit until 1970-01-01 00:00:50.000Z.";
     fn a_record_is_called_acknowledged_only_if_the_events_show_it() {
         let name = |kinds: &[Kind]| state(&done(kinds.iter().map(|kind| event(11, *kind, "w1")).collect())).0;
         assert_eq!(name(&[]), "done");
-        assert_eq!(name(&[Kind::TraceDelivered, Kind::TraceReset]), "skipped");
-        assert_eq!(name(&[Kind::TraceAcked, Kind::TraceReset, Kind::TraceReset]), "acknowledged");
-        assert_eq!(name(&[Kind::TraceNacked, Kind::TraceDeadLettered]), "dead_lettered");
-        let retried = [Kind::TraceDeadLettered, Kind::TraceRequeued, Kind::TraceAcked];
+        assert_eq!(name(&[Kind::Delivered, Kind::Reset]), "skipped");
+        assert_eq!(name(&[Kind::Acked, Kind::Reset, Kind::Reset]), "acknowledged");
+        assert_eq!(name(&[Kind::Nacked, Kind::DeadLettered]), "dead_lettered");
+        let retried = [Kind::DeadLettered, Kind::Requeued, Kind::Acked];
         assert_eq!(name(&retried), "acknowledged");
     }
 
     #[test]
     fn the_span_says_whether_the_record_is_older_than_the_history() {
         let span = |second| {
-            let trace = RecordTrace { history_since: Some(LogTime(second * SECOND)), ..trace(Vec::new()) };
+            let trace = filled!(RecordTrace { history_since: Some(LogTime(second * SECOND)), ..trace(Vec::new()) });
             Report::new("orders", &trace, None).history_span()
         };
         assert!(span(5).contains("whole life"));

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_chaos::cluster::Cluster;
+use quorate_client::admin::TopicSpec;
 use quorate_client::{GroupConsumer, Record, StartAt};
 use quorate_testing::has_programs;
 
@@ -29,7 +30,7 @@ fn run_browser(cluster: &Cluster, file: &str) {
 /// Gives the group `refunds` one dead letter, which the CLI cannot do. The member must live until it is published.
 async fn add_dead_letter(cluster: &Cluster) -> GroupConsumer {
     let client = cluster.client().await.unwrap_or_else(|e| panic!("{e}"));
-    client.admin().create_topic("refunds", 1).await.expect("a new topic");
+    client.admin().create_topic(TopicSpec::new("refunds")).await.expect("a new topic");
     let producer = client.producer("refunds").build().await.expect("a producer");
     producer.send(Record::new("refund 17")).await.expect("buffered").await.expect("committed");
     let member = client.consumer("refunds").group("refunds").start_at(StartAt::Earliest);

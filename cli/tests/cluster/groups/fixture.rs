@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use quorate_client::admin::TopicSpec;
 use quorate_client::{
     Client, Delivery, GroupConsumer, GroupConsumerBuilder, GroupEvent, GroupEvents, Record, Refusal, StartAt,
 };
@@ -42,7 +43,12 @@ pub struct Topic {
 
 impl Topic {
     pub async fn create(client: &Client, name: &'static str, partitions: u32) -> Self {
-        client.admin().timeout(LIMIT).create_topic(name, partitions).await.expect("a new topic");
+        client
+            .admin()
+            .timeout(LIMIT)
+            .create_topic(TopicSpec::new(name).partitions(partitions))
+            .await
+            .expect("a new topic");
         Self { client: client.clone(), name }
     }
 

@@ -195,8 +195,8 @@ async fn a_deleted_topic_ends_the_stream(client: &Client) {
     topic.publish(0..1).await;
     let mut consumer = topic.join().await;
     next(&mut consumer).await.ack().await.unwrap();
-    let plan = client.admin().delete_topic(topic.name, None).await.unwrap().plan;
-    client.admin().delete_topic(topic.name, Some(&plan)).await.unwrap();
+    let plan = client.admin().plan_topic_deletion(topic.name).await.unwrap();
+    client.admin().delete_topic(topic.name, &plan.token).await.unwrap();
     let topic = Topic::create(client, topic.name, 1).await;
     let ended = next_error(&mut consumer).await;
     assert!(matches!(ended.reason, Reason::UnknownTopic | Reason::StaleIncarnation), "{ended}");

@@ -4,11 +4,12 @@ use std::fs;
 use std::net::SocketAddr;
 
 use quorate_chaos::cluster::ClusterView;
-use quorate_client::{Credentials, PartitionNo, Reason, RetentionChange, SecurityConfig, TlsConnector};
+use quorate_client::admin::{AuditChain, NodeRole, NodeStatus, TopicOptions, TopicSpec};
+use quorate_client::{Credentials, PartitionNo, Reason, SecurityConfig, TlsConnector};
 use quorate_proto::access::{AclRule, ResourcePattern, Right};
+use quorate_proto::v1;
 use quorate_proto::v1::log_client::LogClient;
 use quorate_proto::v1::security_client::SecurityClient;
-use quorate_proto::v1::{self, AuditChain};
 
 use super::fixture::{separate, User};
 use crate::common::{eventually, quorate, runtime};
@@ -31,25 +32,24 @@ fn calls_and_denials_are_recorded_and_survive_the_leader_and_tampering_is_detect
         let manage = [AclRule::new("alice".parse().expect("valid"), Right::Manage, manage).expect("valid")];
         admin.grant(&manage).await.expect("grants");
         let own = alice.client().await.admin();
-        own.create_topic("ledger", 1).await.expect("creates");
-        assert_eq!(own.create_topic("ledger", 1).await.expect_err("exists").reason, Reason::AlreadyExists);
-        own.alter_topic("ledger", RetentionChange { until_consumed: Some(true), ..Default::default() })
-            .await
-            .expect("alters");
+        own.create_topic(TopicSpec::new("ledger")).await.expect("creates");
+        assert_eq!(own.create_topic(TopicSpec::new("ledger")).await.expect_err("exists").reason, Reason::AlreadyExists);
+        own.alter_topic("ledger", TopicOptions::new().retain_until_consumed(true)).await.expect("alters");
         assert_eq!(own.list_audit(AuditChain::Admin, 0).await.expect_err("no admin").reason, Reason::Forbidden);
         admin.create_user("bob", PASSWORDS[0]).await.expect("creates");
-        admin.set_password("bob", PASSWORDS[1], None).await.expect("sets");
+        admin.set_password("bob", PASSWORDS[1]).await.expect("sets");
 
         // A missing right at a data node, and a failed login at an observer that does not lead.
-        let leader = view.wait_healthy("ledger", 0).await.expect("healthy").leader_node;
+        let leader = view.wait_healthy("ledger", 0).await.expect("healthy").leader_id();
         let channel = alice.security().channel(&cluster.ports().node(leader).to_string()).expect("an address");
         let partition = Some(v1::Partition { topic: "ledger".into(), ..Default::default() });
         LogClient::new(channel).fetch(v1::FetchRequest { partition, ..Default::default() }).await.expect_err("refused");
         let nodes = admin.list_nodes().await.expect("lists").nodes;
-        let observer = |state| nodes.iter().find(|node| node.role == "observer" && node.state == state).expect("one");
+        let observer =
+            |state| nodes.iter().find(|node| node.role == NodeRole::Observer && node.state == state).expect("one");
         let connector = TlsConnector::from_files(&cluster.files().ca().join("ca.pem"), None).expect("a CA");
         let wrong = SecurityConfig::new(connector, Credentials::password("bob", PASSWORDS[2]));
-        let channel = wrong.channel(&observer("follower").address).expect("an address");
+        let channel = wrong.channel(&observer(NodeStatus::Follower).address).expect("an address");
         SecurityClient::new(channel).who_am_i(v1::WhoAmIRequest {}).await.expect_err("refused");
 
         admin.add_to_role("ops", &["bob"]).await.expect("adds");
@@ -59,17 +59,18 @@ fn calls_and_denials_are_recorded_and_survive_the_leader_and_tampering_is_detect
         execute("group reset books --topic ledger --to earliest");
         run("group delete books").ok();
         let next = (leader % 3 + 1).to_string();
-        eventually("a handoff", async || admin.handoff("ledger", zero, &next, true).await.ok()).await;
+        eventually("a handoff", async || admin.pin_leader("ledger", zero, &next).await.ok()).await;
         admin.unpin_leader("ledger", zero).await.expect("unpins");
-        admin.drain_node("1", false).await.expect("undrains");
+        admin.undrain_node("1").await.expect("undrains");
         admin.finalize().await.expect("finalizes");
         execute("cluster accept-time");
         execute("topic delete ledger");
-        admin.restore_topic("ledger", None).await.expect("restores");
+        admin.restore_topic("ledger").await.expect("restores");
         let other = ((leader + 1) % 3 + 1).to_string();
         eventually("a task", async || admin.replace_replica("ledger", zero, &other, &other).await.ok()).await;
 
-        let (at_leader, at_follower) = (observer("leader").id, observer("follower").id);
+        let at_leader = observer(NodeStatus::Leader).id.get();
+        let at_follower = observer(NodeStatus::Follower).id.get();
         let expected = [
             ("alice", "topic create", "ALREADY_EXISTS", format!("observer {at_leader}")),
             ("alice", "/quorate.v1.Directory/ListAudit", "FORBIDDEN", format!("observer {at_leader}")),
@@ -77,14 +78,14 @@ fn calls_and_denials_are_recorded_and_survive_the_leader_and_tampering_is_detect
             ("bob", "/quorate.v1.Security/WhoAmI", "UNAUTHENTICATED", format!("observer {at_follower}")),
         ];
         let denials = eventually("each denial, once", async || {
-            let all = admin.list_audit(AuditChain::Denials, 0).await.ok()?;
+            let all = admin.unstable().list_audit(AuditChain::Denials, 0).await.ok()?;
             let count = |wanted| {
                 all.iter().filter(|r| (&*r.principal, &*r.operation, &*r.result, r.node.clone()) == wanted).count()
             };
             expected.clone().into_iter().all(|wanted| count(wanted) == 1).then(|| all.clone())
         })
         .await;
-        (admin.list_audit(AuditChain::Admin, 0).await.expect("lists"), denials, at_leader)
+        (admin.unstable().list_audit(AuditChain::Admin, 0).await.expect("lists"), denials, at_leader)
     });
     let mut calls: Vec<String> = changes.iter().map(|r| format!("{}: {}", r.principal, r.operation)).collect();
     assert!(calls.remove(0).ends_with(": initial admin"), "{calls:?}");
@@ -122,7 +123,7 @@ fn calls_and_denials_are_recorded_and_survive_the_leader_and_tampering_is_detect
     runtime.block_on(async {
         view.pid("observer", observer_leader).await.expect("runs").kill().expect("a running process");
         admin.create_user("carol", PASSWORDS[0]).await.expect("creates");
-        assert_eq!(admin.list_audit(AuditChain::Admin, 0).await.expect("lists")[..changes.len()], changes);
+        assert_eq!(admin.unstable().list_audit(AuditChain::Admin, 0).await.expect("lists")[..changes.len()], changes);
     });
     let newer = run(&format!("audit export --after {}", head.id)).ok().text();
     assert!(newer.lines().count() == 1 && newer.contains("carol"), "{newer}");

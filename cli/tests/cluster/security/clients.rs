@@ -14,9 +14,10 @@ use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
 use futures::FutureExt;
 use quorate_chaos::cluster::layout::NODES;
 use quorate_chaos::cluster::Cluster;
+use quorate_client::admin::{AclRule, AuthMethod, ResourcePattern, Right, TopicSpec};
 use quorate_client::{
-    AclRule, Client, ConnectError, ConnectErrorKind, Credentials, GroupConsumer, GroupEvent, KeyOutcome, Producer,
-    Reason, Receipt, Record, Refusal, ResourcePattern, Right, SecurityConfig, SendError, StartAt, TlsConnector,
+    Client, ConnectError, ConnectErrorKind, Credentials, GroupConsumer, GroupEvent, KeyOutcome, Producer, Reason,
+    Receipt, Record, Refusal, SecurityConfig, SendError, StartAt, TlsConnector,
 };
 use quorate_proto::ids::ClusterId;
 use serde_json::json;
@@ -48,7 +49,7 @@ fn all_rules(principal: &str, name: &str) -> [AclRule; 3] {
 async fn prepare(cluster: &Cluster, rules: &[AclRule], topic: &str) -> quorate_client::Admin {
     let admin = cluster.client().await.unwrap().admin().timeout(LIMIT);
     admin.grant(rules).await.unwrap();
-    admin.create_topic(topic, 1).await.unwrap();
+    admin.create_topic(TopicSpec::new(topic)).await.unwrap();
     admin
 }
 
@@ -229,9 +230,9 @@ fn a_password_works_until_it_is_changed() {
         let (producer, mut consumer) = (producer(&client, name).await, client.consumer(name).build().await.unwrap());
         publish(&producer).await.unwrap();
         within(consumer.next()).await.unwrap().unwrap();
-        let wrong = client.admin().set_password(name, "another password", Some("a wrong guess")).await;
+        let wrong = client.admin().change_own_password("a wrong guess", "another password").await;
         assert_eq!(wrong.unwrap_err().reason, Reason::Unauthenticated);
-        assert_eq!(client.admin().who_am_i().await.expect("the login is still valid").method, "password");
+        assert_eq!(client.admin().who_am_i().await.expect("the login is still valid").method, AuthMethod::Password);
 
         let changed = run(&mut as_user("user passwd --generate --output json", PASSWORD)).ok().json();
         assert_eq!(within(consumer.next()).await.unwrap().unwrap_err().reason, Reason::Unauthenticated);

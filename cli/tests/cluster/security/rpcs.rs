@@ -8,6 +8,7 @@ use futures::future::join_all;
 use futures::{stream, StreamExt};
 use prost::Message;
 use quorate_chaos::cluster::{Cluster, ClusterView};
+use quorate_client::admin::{NodeRole, NodeStatus, TopicDescription, TopicOptions, TopicSpec};
 use quorate_client::{Channel, Credentials, PartitionNo, Reason, Refusal, SecurityConfig, TlsConnector};
 use quorate_proto::access::{AclRule, ResourcePattern, Right};
 use quorate_proto::status::refusal;
@@ -80,7 +81,7 @@ struct Rpc {
 }
 
 /// Every RPC, with a valid request for resources that exist.
-fn rpcs(topic: &v1::TopicDescription, task: u64) -> Vec<Rpc> {
+fn rpcs(topic: &TopicDescription, task: u64) -> Vec<Rpc> {
     let mut rpcs = Vec::new();
     for File { package, services } in Files::decode(DESCRIPTORS).expect("descriptors").files {
         for Service { name: service, methods } in services {
@@ -98,7 +99,7 @@ fn rpcs(topic: &v1::TopicDescription, task: u64) -> Vec<Rpc> {
     rpcs
 }
 
-fn sample(method: &str, described: &v1::TopicDescription, task: u64) -> (Bytes, Expect) {
+fn sample(method: &str, described: &TopicDescription, task: u64) -> (Bytes, Expect) {
     macro_rules! request {
         ($module:ident::$type:ident { $($field:ident $(: $value:expr)?),* }) => {{
             #[allow(clippy::needless_update)]
@@ -121,7 +122,7 @@ fn sample(method: &str, described: &v1::TopicDescription, task: u64) -> (Bytes, 
     let name = || HIDDEN.to_owned();
     let (topic, group, user, role, node) = (name(), name(), name(), name(), "1".to_owned());
     let partition =
-        Some(v1::Partition { topic: name(), partition: 0, raft_group_id: described.partition[0].raft_group_id });
+        Some(v1::Partition { topic: name(), partition: 0, raft_group_id: described.partitions[0].raft_group_id });
     let (id, password) = (Bytes::from_static(b"0123456789abcdef"), "a long password".to_owned());
     let record = v1::Record { value: id.clone(), ..Default::default() };
     let payload =
@@ -167,7 +168,9 @@ fn sample(method: &str, described: &v1::TopicDescription, task: u64) -> (Bytes, 
         "Directory.ListAudit" => forbidden!(v1::ListAuditRequest {}),
 
         "Admin.CreateTopic" => forbidden!(v1::CreateTopicRequest { topic: format!("dlq/{HIDDEN}"), partitions: 1 }),
-        "Admin.AlterTopic" => forbidden!(v1::AlterTopicRequest { topic, settings: described.settings }),
+        "Admin.AlterTopic" => {
+            forbidden!(v1::AlterTopicRequest { topic, settings: Some(described.settings.retention.into()) })
+        }
         "Admin.DeleteTopic" => forbidden!(v1::DeleteTopicRequest { topic }),
         "Admin.RestoreTopic" => forbidden!(v1::RestoreTopicRequest { topic }),
         "Admin.Handoff" => forbidden!(v1::HandoffRequest { topic, to_node: node }),
@@ -193,7 +196,8 @@ fn sample(method: &str, described: &v1::TopicDescription, task: u64) -> (Bytes, 
         "Groups.DescribeGroup" => forbidden!(v1::DescribeGroupRequest { group }),
         "Groups.DeleteGroup" => forbidden!(v1::DeleteGroupRequest { group }),
         "Groups.ResetGroup" => {
-            let (topic_id, partitions) = (described.topic_id.clone(), vec![v1::PartitionReset::default()]);
+            let topic_id = Bytes::copy_from_slice(&described.id.to_bytes());
+            let partitions = vec![v1::PartitionReset::default()];
             forbidden!(v1::ResetGroupRequest { group, topic, topic_id, partitions })
         }
 
@@ -331,10 +335,10 @@ fn mentions_hidden(response: &[u8]) -> bool {
 }
 
 /// Creates a topic with a record, a failover and a task; a group; and a user with a role and a rule.
-async fn populate(cluster: &Cluster) -> (v1::TopicDescription, u64) {
+async fn populate(cluster: &Cluster) -> (TopicDescription, u64) {
     let client = cluster.client().await.expect("connects");
     let (admin, view) = (client.admin(), ClusterView::new(&client));
-    let topic = admin.create_topic(HIDDEN, 1).await.expect("creates");
+    let topic = admin.create_topic(TopicSpec::new(HIDDEN)).await.expect("creates");
     admin.create_user(HIDDEN, "a long password").await.expect("creates");
     admin.add_to_role(HIDDEN, &[HIDDEN]).await.expect("adds");
     let [topics, groups] = [ResourcePattern::topic("own*"), ResourcePattern::group("own*")].map(|p| p.expect("valid"));
@@ -342,7 +346,7 @@ async fn populate(cluster: &Cluster) -> (v1::TopicDescription, u64) {
     rules.extend([Right::Publish, Right::Consume, Right::Manage].map(|right| rule("neighbour", right, topics.clone())));
     rules.extend([Right::Consume, Right::Manage].map(|right| rule("neighbour", right, groups.clone())));
     admin.grant(&rules).await.expect("grants");
-    let leader = view.wait_healthy(HIDDEN, 0).await.expect("healthy").leader_node;
+    let leader = view.wait_healthy(HIDDEN, 0).await.expect("healthy").leader_id();
     // The neighbour's group uses the hidden topic too.
     for group in [HIDDEN, "own"] {
         let reset = ["group", "reset", group, "--topic", HIDDEN, "--to", "earliest", "--output", "json"];
@@ -350,11 +354,11 @@ async fn populate(cluster: &Cluster) -> (v1::TopicDescription, u64) {
         quorate(cluster, &[&reset[..], &["--plan", &plan]].concat()).ok();
     }
     let (next, other) = ((leader % 3 + 1).to_string(), ((leader + 1) % 3 + 1).to_string());
-    eventually("a handoff", async || admin.handoff(HIDDEN, PartitionNo(0), &next, false).await.ok()).await;
-    eventually("its record", async || admin.list_failovers(1).await.ok()?.failovers.pop()).await;
+    eventually("a handoff", async || admin.handoff(HIDDEN, PartitionNo(0), &next).await.ok()).await;
+    eventually("its record", async || admin.unstable().list_failovers(1).await.ok()?.failovers.pop()).await;
     let task =
         eventually("a task", async || admin.replace_replica(HIDDEN, PartitionNo(0), &other, &other).await.ok()).await;
-    (topic, task.id)
+    (topic, task.id.get())
 }
 
 #[test]
@@ -364,7 +368,10 @@ fn no_rpc_answers_without_credentials_or_without_the_right() {
         let (topic, task) = populate(&cluster).await;
         let (rpcs, ports, client) = (rpcs(&topic, task), cluster.ports(), cluster.client().await.expect("connects"));
         let nodes = client.admin().list_nodes().await.expect("lists").nodes;
-        let observer = nodes.iter().find(|node| node.role == "observer" && node.state == "leader").expect("a leader");
+        let observer = nodes
+            .iter()
+            .find(|node| node.role == NodeRole::Observer && node.state == NodeStatus::Leader)
+            .expect("a leader");
         let node = ports.node(ClusterView::new(&client).leader(HIDDEN, 0).await.expect("a leader")).to_string();
         let listeners = [(&observer.address, &OBSERVER_SERVICES[..]), (&node, &NODE_SERVICES[..])];
 
@@ -418,7 +425,7 @@ fn no_rpc_answers_without_credentials_or_without_the_right() {
         let groups = neighbour.list_groups().await.expect("lists");
         assert_eq!(groups.iter().map(|g| (g.name.as_str(), g.topics.len())).collect::<Vec<_>>(), [("own", 0)]);
         assert!(neighbour.describe_group("own").await.expect("describes").partitions.is_empty());
-        assert_eq!(neighbour.explain(None, None).await.expect("explains").partitions, 0);
+        assert_eq!(neighbour.explain_cluster().await.expect("explains").partitions, 0);
         let [real, unknown] = [HIDDEN, "absent"].map(|name| neighbour.describe_topic(name));
         let [real, unknown] = [real.await, unknown.await].map(|result| result.expect_err("refused").to_string());
         assert_eq!(real.replace(HIDDEN, "absent"), unknown, "a refusal does not reveal whether the topic exists");
@@ -431,7 +438,7 @@ fn open_routes_follow_the_rights_and_a_consumer_creates_only_a_plain_dead_letter
     let user = User::new(cluster, "watcher");
     runtime().block_on(async {
         let admin = cluster.client().await.expect("connects").admin();
-        admin.create_topic("watched", 1).await.expect("creates");
+        admin.create_topic(TopicSpec::new("watched")).await.expect("creates");
         let channel = user.security().channel(&cluster.observers()[0]).expect("an address");
         let request = v1::WatchRoutesRequest { protocol_version: 1, ..Default::default() };
         let mut routes = DirectoryClient::new(channel).watch_routes(request).await.expect("watches").into_inner();
@@ -456,10 +463,13 @@ fn open_routes_follow_the_rights_and_a_consumer_creates_only_a_plain_dead_letter
             .await
             .expect("grants");
         let own = user.client().await.admin();
-        let large = quorate_client::Retention { keys: Some(2_000_000), ..Default::default() };
-        assert_eq!(own.create_topic("dlq/watchers", 2).await.expect_err("too wide").reason, Reason::Forbidden);
-        let refused = own.create_topic_with_retention("dlq/watchers", 1, large).await.expect_err("too large");
+        let large = TopicSpec::new("dlq/watchers").options(TopicOptions::new().keys_min(2_000_000));
+        assert_eq!(
+            own.create_topic(TopicSpec::new("dlq/watchers").partitions(2)).await.expect_err("too wide").reason,
+            Reason::Forbidden
+        );
+        let refused = own.create_topic(large).await.expect_err("too large");
         assert_eq!(refused.reason, Reason::Forbidden);
-        own.create_topic("dlq/watchers", 1).await.expect("creates");
+        own.create_topic(TopicSpec::new("dlq/watchers")).await.expect("creates");
     });
 }

@@ -22,7 +22,7 @@ use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{Offset, PartitionNo, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
-use quorate_proto::v1::Failure;
+use quorate_proto::v1;
 
 use crate::core::consumer_record::ConsumerRecord;
 use crate::core::record::Record;
@@ -37,8 +37,29 @@ const IDEMPOTENCY_KEY: &str = "dlq.idempotency_key";
 const FAILURE: &str = "dlq.failure";
 const TRUNCATED: &str = "dlq.truncated";
 
+/// A failed delivery of a record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeliveryFailure {
+    /// The number of the delivery, from 1.
+    pub attempt: u32,
+    /// The name of the member that had it.
+    pub member: String,
+    /// The reason that the member gave.
+    pub reason: String,
+    /// When it failed.
+    pub at: LogTime,
+}
+
+impl DeliveryFailure {
+    pub(crate) fn new(wire: v1::Failure) -> Self {
+        Self { attempt: wire.attempt, member: wire.member, reason: wire.reason, at: LogTime(wire.at_us) }
+    }
+}
+
 /// A record that a group could not process, with its origin and its failures.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct DeadLetter {
     /// The group.
     pub group: GroupName,
@@ -53,7 +74,7 @@ pub struct DeadLetter {
     /// How often the record was delivered.
     pub attempts: u32,
     /// The latest 8 failures, oldest first.
-    pub failures: Vec<Failure>,
+    pub failures: Vec<DeliveryFailure>,
     /// The original's record key.
     pub key: Option<Bytes>,
     /// The original's value; empty if `truncated`.
@@ -73,13 +94,14 @@ pub struct DeadLetter {
 impl DeadLetter {
     /// Builds the dead letter of `record`, which was read from `topic` (`namespace/name`).
     #[must_use]
+    #[doc(hidden)]
     pub fn new(
         group: GroupName,
         topic: &str,
         topic_id: TopicId,
         record: &ConsumerRecord,
         attempts: u32,
-        failures: Vec<Failure>,
+        failures: Vec<v1::Failure>,
     ) -> Self {
         Self {
             group,
@@ -88,7 +110,7 @@ impl DeadLetter {
             partition: record.partition,
             offset: record.offset,
             attempts,
-            failures,
+            failures: failures.into_iter().map(DeliveryFailure::new).collect(),
             key: record.key.clone(),
             value: record.value.clone(),
             value_is_null: record.value_is_null,
@@ -110,6 +132,7 @@ impl DeadLetter {
     /// The record to publish. `id` is the committed `Nack.dead_letter_id`, so every owner uses the same idempotency
     /// key.
     #[must_use]
+    #[doc(hidden)]
     pub fn to_record(&self, id: u64) -> Record {
         Some(self.encode(id, self.truncated))
             .filter(|record| record.content.check().is_ok())
@@ -138,7 +161,7 @@ impl DeadLetter {
         if let Some(key) = &self.idempotency_key {
             record = record.header(IDEMPOTENCY_KEY, key.clone());
         }
-        for Failure { attempt, member, reason, at_us } in &self.failures {
+        for DeliveryFailure { attempt, member, reason, at: LogTime(at_us) } in &self.failures {
             record = record.header(FAILURE, format!("{attempt}\t{at_us}\t{member}\t{reason}"));
         }
         if truncated {
@@ -186,11 +209,16 @@ fn parse<T: FromStr>(value: Option<&Bytes>) -> Option<T> {
     std::str::from_utf8(value?).ok()?.parse().ok()
 }
 
-fn parse_failure(value: &[u8]) -> Option<Failure> {
+fn parse_failure(value: &[u8]) -> Option<DeliveryFailure> {
     // A member's name has no control characters, but a reason may contain tabs.
     let mut fields = std::str::from_utf8(value).ok()?.splitn(4, '\t');
     let (attempt, at_us) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-    Some(Failure { attempt, at_us, member: fields.next()?.to_owned(), reason: fields.next()?.to_owned() })
+    Some(DeliveryFailure {
+        attempt,
+        at: LogTime(at_us),
+        member: fields.next()?.to_owned(),
+        reason: fields.next()?.to_owned(),
+    })
 }
 
 #[cfg(test)]
@@ -220,7 +248,7 @@ mod tests {
     }
 
     fn letter_of(record: Record) -> DeadLetter {
-        let failure = Failure { attempt: 2, member: "worker 1".into(), reason: "no\tfunds\n".into(), at_us: 5 };
+        let failure = v1::Failure { attempt: 2, member: "worker 1".into(), reason: "no\tfunds\n".into(), at_us: 5 };
         DeadLetter::new("billing".parse().unwrap(), "default/orders", TopicId(9), &stored(record), 2, vec![failure])
     }
 

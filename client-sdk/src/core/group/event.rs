@@ -94,6 +94,7 @@ pub enum GroupEvent {
 
 /// The limit that keeps a partition from delivering new records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum StallReason {
     /// The application has `max_unacked` deliveries of the partition.
     MaxUnacked,
@@ -121,6 +122,7 @@ impl fmt::Display for StallReason {
 
 /// The state of a partition that the member owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PartitionStatus {
     /// The partition.
     pub partition: PartitionNo,

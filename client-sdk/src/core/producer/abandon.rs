@@ -50,7 +50,9 @@ impl<T> PartitionQueue<T> {
 
     fn expire_window(&mut self, now: BootTime, shared: &mut ProducerState, out: &mut Vec<Effect<T>>) {
         let refusal = self.timeout_refusal(shared, "it was sent, but no response arrived");
-        let refusal = Arc::new(Refusal { action: String::new(), ..refusal });
+        let mut refusal = refusal;
+        refusal.action.clear();
+        let refusal = Arc::new(refusal);
         for index in 0..self.window.len() {
             while self.window[index].next_expiry().is_some_and(|at| at <= now) {
                 let at = self.window[index].completed;
@@ -200,9 +202,7 @@ impl<T> PartitionQueue<T> {
     }
 
     fn last_error_text(&self) -> String {
-        self.last_error
-            .as_ref()
-            .map_or_else(String::new, |t| format!("; last: {} ({})", t.message, t.reason.as_str_name()))
+        self.last_error.as_ref().map_or_else(String::new, |t| format!("; last: {} ({})", t.message, t.reason.as_str()))
     }
 
     fn timeout_refusal(&self, shared: &ProducerState, progress: &str) -> Refusal {

@@ -165,7 +165,7 @@ fn a_name_that_belongs_to_another_principal_fails_records_without_a_retry() {
     producer.respond(&sent[0], Err(refusal(Reason::Forbidden)));
     let error = producer.outcome(token).expect("settled").expect_err("refused");
     assert_eq!(error.reason(), Reason::Forbidden);
-    assert!(error.is_definite() && !error.is_retriable());
+    assert!(error.is_definite() && !error.refusal().is_retriable());
     producer.advance(ms(5_000));
     assert!(producer.sent().is_empty());
 }

@@ -10,13 +10,15 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1;
 
-use super::cluster::Admin;
 use super::groups::read_progress;
+use super::handle::Admin;
+use crate::core::consumer_record::ConsumerRecord;
 use crate::core::group::dead_letter::DeadLetter;
 use crate::core::routes::TopicRoutes;
-use crate::net::routing::leader_client::CallError;
+use crate::core::start_at::StartAt;
+use crate::net::consumer::stream::{Consumer, ConsumerBuilder};
+use crate::net::leader_client::CallError;
 use crate::net::transport::channels::offsets;
-use crate::net::{Consumer, ConsumerBuilder, ConsumerRecord, StartAt};
 
 /// The only partition of a dead-letter topic.
 const PARTITION: PartitionNo = PartitionNo(0);
@@ -27,6 +29,7 @@ const CAUSES_MAX: usize = 20;
 
 /// A record of a dead-letter topic.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct StoredDeadLetter {
     /// Its offset in the dead-letter topic.
     pub id: Offset,
@@ -40,6 +43,7 @@ pub struct StoredDeadLetter {
 
 /// The result of retrying or discarding dead letters, by ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct SettleReport {
     /// Retried or discarded by this call.
     pub settled: OffsetSet,
@@ -94,9 +98,9 @@ impl Admin {
             }
             result => result?,
         };
-        let routes = self.topic_routes(&topic.name, TopicId::from_slice(&topic.topic_id).unwrap_or_default()).await?;
+        let routes = self.topic_routes(&topic.name, topic.id).await?;
         let mut leader = self.leader_client(&routes, PARTITION)?;
-        let cursor = read_progress(&mut leader, GroupName::DEAD_LETTER_CURSOR, 0, self.call_timeout).await?;
+        let cursor = read_progress(&mut leader, GroupName::DEAD_LETTER_CURSOR, 0, self.call_timeout()).await?;
         let ids = cursor.low_watermark..cursor.high_watermark;
         Ok(DeadLetterQueue { routes: Some(routes), ids, unsettled: cursor.unacked(), ..queue })
     }
@@ -228,7 +232,7 @@ impl DeadLetterQueue {
         offset: Offset,
         subject: String,
     ) -> Result<ConsumerRecord, Refusal> {
-        let timeout = self.admin.call_timeout;
+        let timeout = self.admin.call_timeout();
         while let Ok(Some(record)) = tokio::time::timeout(timeout, consumer.next()).await {
             let record = record?;
             if record.offset == offset {
@@ -288,7 +292,10 @@ impl DeadLetterQueue {
         self.settle(&one).await.map(|()| Retried::Yes).map_err(|cause| {
             let message = format!("the record was requeued, but its dead letter may be unsettled: {}", cause.message);
             let action = "discard this dead letter, and retry the others".to_owned();
-            Refusal { message, action, ..cause }.with_unknown_outcome()
+            let mut refusal = cause;
+            refusal.message = message;
+            refusal.action = action;
+            refusal.with_unknown_outcome()
         })
     }
 
@@ -302,7 +309,7 @@ impl DeadLetterQueue {
         let mut leader = self.admin.leader_client(&routes, letter.partition)?;
         let (group, cluster_id) = (self.group.to_string(), leader.cluster_id());
         let request = v1::RequeueRequest { partition: None, group, offset: letter.offset.get(), cluster_id };
-        let call = leader.call_on(self.admin.call_timeout, |channel, partition| {
+        let call = leader.call_on(self.admin.call_timeout(), |channel, partition| {
             let request = v1::RequeueRequest { partition: Some(partition), ..request.clone() };
             async move { offsets(channel).requeue(request).await }
         });
@@ -312,13 +319,12 @@ impl DeadLetterQueue {
     /// The topic that now has the original's name, if it holds the original record.
     async fn recovered_topic(&self, letter: &DeadLetter) -> Result<Option<Arc<TopicRoutes>>, Refusal> {
         let topic = self.admin.describe_topic(&letter.topic).await?;
-        let partition = topic.partition.iter().find(|partition| partition.partition == letter.partition.get());
+        let partition = topic.partitions.iter().find(|partition| partition.partition == letter.partition);
         let uploaded = partition.and_then(|partition| Some(partition.tiering.as_ref()?.remote_end));
-        if uploaded <= Some(letter.offset.get()) {
+        if uploaded <= Some(letter.offset) {
             return Ok(None);
         }
-        let routes =
-            self.admin.topic_routes(&topic.name, TopicId::from_slice(&topic.topic_id).unwrap_or_default()).await?;
+        let routes = self.admin.topic_routes(&topic.name, topic.id).await?;
         let mut consumer = self.consumer(topic.name, letter.partition, letter.offset).await?;
         let record = self.read_to(&mut consumer, letter.offset, letter.topic.clone()).await?;
         Ok(letter.is_copy_of(&record).then_some(routes))
@@ -334,7 +340,7 @@ impl DeadLetterQueue {
             cluster_id: leader.cluster_id(),
             ..v1::CommitRequest::default()
         };
-        let call = leader.call_on(self.admin.call_timeout, |channel, partition| {
+        let call = leader.call_on(self.admin.call_timeout(), |channel, partition| {
             let request = v1::CommitRequest { partition: Some(partition), ..request.clone() };
             async move { offsets(channel).commit(request).await }
         });

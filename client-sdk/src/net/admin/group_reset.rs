@@ -8,13 +8,16 @@ use quorate_proto::groups::{truncate, GroupName};
 use quorate_proto::ids::{Offset, PartitionNo, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
+use quorate_proto::v1::groups_client::GroupsClient;
 
-use super::cluster::{new_operation_id, Admin};
-use super::groups::{concurrently, groups, read_progress, PartitionProgress};
+use super::groups::{concurrently, read_progress, PartitionProgress};
+use super::handle::Admin;
+use super::topics::require_token;
 use crate::core::routes::TopicRoutes;
+use crate::core::start_at::StartAt;
 use crate::net::context::full_name;
-use crate::net::routing::leader_client::LeaderClient;
-use crate::net::StartAt;
+use crate::net::leader_client::LeaderClient;
+use crate::net::observer_client::{new_operation_id, rpc};
 
 /// Maximum length of a target's description, in bytes.
 const LABEL_MAX: usize = 100;
@@ -73,7 +76,8 @@ impl ResetTarget {
 }
 
 /// What a reset or an undo would do, or has done.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct GroupResetReport {
     /// The topic, as `namespace/name`.
     pub topic: String,
@@ -93,7 +97,8 @@ pub struct GroupResetReport {
 ///
 /// An undo also restores the acknowledgements above the offset, which are not known beforehand. It can therefore
 /// redeliver fewer records, and skip more, than stated here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct OffsetChange {
     /// The partition.
     pub partition: PartitionNo,
@@ -133,15 +138,60 @@ enum Destination<'a> {
 }
 
 impl Admin {
-    /// Sets a group's offsets in all partitions of a topic, atomically, and creates the group if necessary. Without
-    /// `plan` this is a dry run that returns the effect and a plan token. With the token, it sets exactly the offsets of
-    /// the dry run, and waits up to 3 s for each partition to apply them. The reset is audited.
+    /// Returns what [`Self::reset_group`] would do, and the token that executes it. It changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::reset_group`].
+    pub async fn plan_group_reset(
+        &self,
+        group: &str,
+        topic: &str,
+        target: &ResetTarget,
+    ) -> Result<GroupResetReport, Refusal> {
+        self.reset(group, topic, target, None).await
+    }
+
+    /// Sets a group's offsets in all partitions of a topic, atomically, and creates the group if necessary. It sets
+    /// exactly the offsets of the [plan](Self::plan_group_reset) that returned `token`, and waits up to 3 s for each
+    /// partition to apply them. The reset is audited.
     ///
     /// # Errors
     /// `GROUP_ACTIVE` while the group has members; `OFFSET_OUT_OF_RANGE` if a new offset is outside its partition;
-    /// `PLAN_STALE` if the group has changed since the dry run; `UNKNOWN_TOPIC`; `INVALID_ARGUMENT`; or the failure of a
-    /// partition that does not respond. No offset moves unless [`Refusal::maybe_applied`] is set.
+    /// `PLAN_STALE` if the group has changed since the plan; `UNKNOWN_TOPIC`; or the failure of a partition that does
+    /// not respond. No offset moves unless [`Refusal::maybe_applied`] is set.
     pub async fn reset_group(
+        &self,
+        group: &str,
+        topic: &str,
+        target: &ResetTarget,
+        token: &str,
+    ) -> Result<GroupResetReport, Refusal> {
+        self.reset(group, topic, target, Some(require_token(token, group)?)).await
+    }
+
+    /// Returns what [`Self::undo_group_reset`] would do, and the token that executes it. It changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::undo_group_reset`].
+    pub async fn plan_group_reset_undo(&self, group: &str, topic: Option<&str>) -> Result<GroupResetReport, Refusal> {
+        self.undo(group, topic, None).await
+    }
+
+    /// Reverses a group's latest reset in `topic`, or in the topic that was reset last. It restores the offsets, the
+    /// acknowledgements above them and the attempt counts. `token` comes from [`Self::plan_group_reset_undo`].
+    ///
+    /// # Errors
+    /// As [`Self::reset_group`]; `UNKNOWN_GROUP`; `INVALID_ARGUMENT` if there is no reset to reverse.
+    pub async fn undo_group_reset(
+        &self,
+        group: &str,
+        topic: Option<&str>,
+        token: &str,
+    ) -> Result<GroupResetReport, Refusal> {
+        self.undo(group, topic, Some(require_token(token, group)?)).await
+    }
+
+    async fn reset(
         &self,
         group: &str,
         topic: &str,
@@ -149,7 +199,7 @@ impl Admin {
         plan: Option<&str>,
     ) -> Result<GroupResetReport, Refusal> {
         let group: GroupName = group.parse()?;
-        let routes = self.context.topic(topic).await?;
+        let routes = self.context.topic_with_timeout(topic, self.call_timeout()).await?;
         for partition in &target.partitions {
             self.leader_client(&routes, *partition)?;
         }
@@ -161,18 +211,9 @@ impl Admin {
         Ok(GroupResetReport { creates_group: description.is_none(), ..report })
     }
 
-    /// Reverses a group's latest reset in `topic`, or in the topic that was reset last. It restores the offsets, the
-    /// acknowledgements above them and the attempt counts. `plan` is as in [`Self::reset_group`].
-    ///
-    /// # Errors
-    /// As [`Self::reset_group`]; `UNKNOWN_GROUP`; `INVALID_ARGUMENT` if there is no reset to reverse.
-    pub async fn undo_group_reset(
-        &self,
-        group: &str,
-        topic: Option<&str>,
-        plan: Option<&str>,
-    ) -> Result<GroupResetReport, Refusal> {
-        let (group, name): (GroupName, _) = (group.parse()?, topic.map(full_name).transpose()?);
+    async fn undo(&self, group: &str, topic: Option<&str>, plan: Option<&str>) -> Result<GroupResetReport, Refusal> {
+        let group: GroupName = group.parse()?;
+        let name = topic.map(full_name).transpose()?;
         let description = self.group_description(&group).await?;
         let Some((topic, reset)) = latest_reset(&description, name.as_deref()) else {
             let subject = name.map_or_else(|| format!("group {group}"), |name| format!("group {group}, topic {name}"));
@@ -194,10 +235,6 @@ impl Admin {
         destination: Destination<'_>,
         plan: Option<&str>,
     ) -> Result<GroupResetReport, Refusal> {
-        if plan == Some("") {
-            let action = "pass the token that the dry run returned";
-            return Err(Refusal::new(Reason::InvalidArgument, "the plan token is empty", group.as_str(), action));
-        }
         let mut reads = Vec::new();
         for partition in routes.partitions.keys() {
             reads.push(self.read_move(self.leader_client(routes, *partition)?, group, reset_epoch, destination));
@@ -217,11 +254,7 @@ impl Admin {
             plan: plan.unwrap_or_default().to_owned(),
             operation_id: new_operation_id(),
         };
-        let send = |channel| {
-            let request = request.clone();
-            async move { groups(channel).reset_group(request).await }
-        };
-        let response = self.call(send).await?;
+        let response = self.observers().call(request, rpc!(GroupsClient::reset_group)).await?;
         // The observers return the offsets of the dry run, which are the ones that count.
         let change = |(reset, (_, progress)): (&v1::PartitionReset, &(_, PartitionProgress))| {
             OffsetChange::new(PartitionNo(reset.partition), progress, reset.after.map(Offset))
@@ -244,7 +277,8 @@ impl Admin {
         reset_epoch: Option<u64>,
         destination: Destination<'_>,
     ) -> Result<(v1::PartitionReset, PartitionProgress), Refusal> {
-        let (partition, timeout) = (leader.partition, self.call_timeout);
+        let partition = leader.partition;
+        let timeout = self.call_timeout();
         let position = match destination {
             Destination::Target(target) => target.position_in(partition),
             Destination::Before(_) => None,
@@ -310,9 +344,11 @@ fn latest_reset<'a>(
 }
 
 /// Explains a failed read, which has changed nothing.
-fn needs_all_partitions(refusal: Refusal) -> Refusal {
+fn needs_all_partitions(mut refusal: Refusal) -> Refusal {
     let message = format!("a reset needs every partition to respond: {}", refusal.message);
-    Refusal { message, maybe_applied: false, ..refusal }
+    refusal.message = message;
+    refusal.maybe_applied = false;
+    refusal
 }
 
 #[cfg(test)]

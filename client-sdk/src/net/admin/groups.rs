@@ -13,11 +13,14 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1;
 use quorate_proto::v1::groups_client::GroupsClient;
 
-use super::cluster::{new_operation_id, Admin};
+use super::group_description::{GroupDescription, GroupSummary, Retry};
+use super::handle::Admin;
 use crate::core::routes::TopicRoutes;
-use crate::net::routing::leader_client::{CallError, LeaderClient};
-use crate::net::security::Channel;
-use crate::net::transport::channels::{offsets, MESSAGE_MAX};
+use crate::net::leader_client::{CallError, LeaderClient};
+use crate::net::observer_client::{new_operation_id, rpc};
+use crate::net::wire::{from_wire, FromWire};
+
+use crate::net::transport::channels::offsets;
 
 /// Maximum number of concurrent requests of one call.
 const CONCURRENCY: usize = 128;
@@ -25,10 +28,11 @@ const CONCURRENCY: usize = 128;
 const PARTITION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A consumer group's members and progress.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
 pub struct GroupStatus {
     /// The group's state, members and topics, according to the observers.
-    pub description: v1::GroupDescription,
+    pub description: GroupDescription,
     /// All partitions of the group's topics, ordered by topic and partition.
     pub partitions: Vec<GroupPartition>,
 }
@@ -45,6 +49,7 @@ impl GroupStatus {
 
 /// One partition that a group consumes.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct GroupPartition {
     /// The topic, as `namespace/name`.
     pub topic: String,
@@ -56,6 +61,7 @@ pub struct GroupPartition {
 
 /// What a group has done in one partition (protocol G2).
 #[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
 pub struct PartitionProgress {
     /// The committed offset: all earlier records are acknowledged. `None` if the group has no offset here.
     pub offset: Option<Offset>,
@@ -76,7 +82,7 @@ pub struct PartitionProgress {
     /// Acknowledged records above `offset`.
     pub acked: OffsetSet,
     /// Unacknowledged records that have failed, in order.
-    pub retries: Vec<v1::Retry>,
+    pub retries: Vec<Retry>,
     /// Records that were dead-lettered and wait to be delivered again, in order.
     pub requeued: Vec<Offset>,
     /// Cluster time of the response.
@@ -102,8 +108,8 @@ impl PartitionProgress {
     }
 }
 
-impl From<v1::DescribeOffsetsResponse> for PartitionProgress {
-    fn from(response: v1::DescribeOffsetsResponse) -> Self {
+impl FromWire<v1::DescribeOffsetsResponse> for PartitionProgress {
+    fn from_wire(response: v1::DescribeOffsetsResponse) -> Self {
         let progress = response.progress.unwrap_or_default();
         let as_of = LogTime(response.as_of_us);
         Self {
@@ -116,7 +122,7 @@ impl From<v1::DescribeOffsetsResponse> for PartitionProgress {
             owner: Some(response.member).filter(|member| !member.is_empty()),
             epoch: GroupEpoch(response.epoch),
             acked: OffsetSet::from_wire(&progress.acked),
-            retries: progress.retries,
+            retries: from_wire(progress.retries),
             requeued: progress.requeued.into_iter().map(Offset).collect(),
             as_of,
         }
@@ -125,30 +131,24 @@ impl From<v1::DescribeOffsetsResponse> for PartitionProgress {
 
 impl Admin {
     /// Lists all consumer groups, ordered by name.
-    ///
-    /// # Errors
-    /// As [`Self::create_topic`].
-    pub async fn list_groups(&self) -> Result<Vec<v1::GroupSummary>, Refusal> {
-        let list = |channel| async move { groups(channel).list_groups(v1::ListGroupsRequest {}).await };
-        Ok(self.call(list).await?.groups)
+    pub async fn list_groups(&self) -> Result<Vec<GroupSummary>, Refusal> {
+        let response = self.observers().call(v1::ListGroupsRequest {}, rpc!(GroupsClient::list_groups)).await?;
+        Ok(from_wire(response.groups))
     }
 
     /// Describes a group's members, and its progress in every partition. A partition that does not respond within 3 s
     /// does not fail the call: see [`GroupPartition::progress`]. The progress reflects the latest reset (protocol G3).
     ///
     /// # Errors
-    /// As [`Self::create_topic`]; `UNKNOWN_GROUP`; `INVALID_ARGUMENT` for an invalid name.
+    /// `UNKNOWN_GROUP`.
     pub async fn describe_group(&self, group: &str) -> Result<GroupStatus, Refusal> {
         let description = self.group_description(&group.parse()?).await?;
         Ok(self.with_progress(vec![description]).await?.remove(0))
     }
 
     /// Like [`Self::describe_group`], for all groups, ordered by name.
-    ///
-    /// # Errors
-    /// As [`Self::create_topic`].
     pub async fn describe_groups(&self) -> Result<Vec<GroupStatus>, Refusal> {
-        let describe = |summary: v1::GroupSummary| async move { self.find_group(&summary.name.parse()?).await };
+        let describe = |summary: GroupSummary| async move { self.find_group(&summary.name.parse()?).await };
         let found = concurrently(self.list_groups().await?.into_iter().map(describe).collect()).await;
         self.with_progress(found.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?).await
     }
@@ -169,20 +169,13 @@ impl Admin {
     pub async fn delete_group(&self, group: &str) -> Result<GroupStatus, Refusal> {
         let before = self.describe_group(group).await?;
         let request = v1::DeleteGroupRequest { group: group.to_owned(), operation_id: new_operation_id() };
-        self.call(|channel| {
-            let request = request.clone();
-            async move { groups(channel).delete_group(request).await }
-        })
-        .await?;
+        self.observers().call(request, rpc!(GroupsClient::delete_group)).await?;
         Ok(before)
     }
 
     pub(super) async fn group_description(&self, group: &GroupName) -> Result<v1::GroupDescription, Refusal> {
-        self.call(|channel| {
-            let request = v1::DescribeGroupRequest { group: group.to_string() };
-            async move { groups(channel).describe_group(request).await }
-        })
-        .await
+        let request = v1::DescribeGroupRequest { group: group.to_string() };
+        self.observers().call(request, rpc!(GroupsClient::describe_group)).await
     }
 
     /// Like [`Self::group_description`], but a missing group is not an error.
@@ -218,7 +211,7 @@ impl Admin {
         for (index, partition) in concurrently(reads).await.into_iter().flatten() {
             partitions[index].push(partition);
         }
-        let status = |(description, partitions)| GroupStatus { description, partitions };
+        let status = |(description, partitions)| GroupStatus { description: from_wire(description), partitions };
         Ok(groups.into_iter().zip(partitions).map(status).collect())
     }
 
@@ -229,7 +222,7 @@ impl Admin {
         mut leader: LeaderClient,
         subscriptions: &[Subscription<'_>],
     ) -> Vec<(usize, GroupPartition)> {
-        let timeout = self.call_timeout.min(PARTITION_TIMEOUT);
+        let timeout = self.call_timeout().min(PARTITION_TIMEOUT);
         let mut outage: Option<Refusal> = None;
         let mut read = Vec::new();
         for Subscription { index, group, reset_epoch } in subscriptions {
@@ -252,7 +245,7 @@ impl Admin {
         if let Some(routes) = self.context.table().topics.get(&id) {
             return Ok(Arc::clone(routes));
         }
-        if TopicId::from_slice(&self.describe_topic(name).await?.topic_id) != Some(id) {
+        if self.describe_topic(name).await?.id != id {
             let action = "see `quorate topic list --deleted`; the new topic does not contain the old records";
             return Err(Refusal::new(Reason::StaleIncarnation, "the topic was deleted and re-created", name, action));
         }
@@ -260,7 +253,7 @@ impl Admin {
         let pushed = async {
             routes.wait_for(|state| state.table.topics.contains_key(&id)).await.ok()?.table.topics.get(&id).cloned()
         };
-        let found = tokio::time::timeout(self.call_timeout, pushed).await.ok().flatten();
+        let found = tokio::time::timeout(self.call_timeout(), pushed).await.ok().flatten();
         found.ok_or_else(|| Refusal::new(Reason::Deadline, "the topic's routes did not arrive", name, "try again"))
     }
 
@@ -298,7 +291,7 @@ pub(super) async fn read_progress(
         };
         async move { offsets(channel).describe_offsets(request).await }
     });
-    response.await.map(PartitionProgress::from).map_err(CallError::refusal)
+    response.await.map(from_wire).map_err(CallError::refusal)
 }
 
 /// Runs at most [`CONCURRENCY`] calls at a time, and returns their results in order. A slow call holds only its own slot.
@@ -307,8 +300,4 @@ pub(super) async fn concurrently<F: Future>(calls: Vec<F>) -> Vec<F::Output> {
         calls.into_iter().enumerate().map(|(index, call)| async move { (index, call.await) }).collect();
     let results: BTreeMap<_, _> = stream::iter(numbered).buffer_unordered(CONCURRENCY).collect().await;
     results.into_values().collect()
-}
-
-pub(super) fn groups(channel: Channel) -> GroupsClient<Channel> {
-    GroupsClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
 }

@@ -1,164 +1,190 @@
 //! [`Admin`] calls that manage topics.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use quorate_proto::control::{Retention, RetentionChange};
+use quorate_proto::control::Retention;
+use quorate_proto::enums::Partitioner;
 use quorate_proto::ids::TopicId;
-use quorate_proto::refusal::Refusal;
-use quorate_proto::slot::Partitioner;
+use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::time::LogTime;
 use quorate_proto::v1;
 use quorate_proto::v1::admin_client::AdminClient;
+use quorate_proto::v1::directory_client::DirectoryClient;
 
-use super::cluster::{directory, new_operation_id, Admin};
+use super::handle::Admin;
+use super::partitions::PartitionDescription;
+use super::topic_spec::{TopicOptions, TopicSettings, TopicSpec};
 use crate::net::context::full_name;
+use crate::net::observer_client::{new_operation_id, rpc};
+use crate::net::wire::{fields, from_wire, FromWire};
+
+/// A topic and its partitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TopicDescription {
+    /// The name, as `namespace/name`.
+    pub name: String,
+    /// A re-created topic has a new ID.
+    pub id: TopicId,
+    /// The number of partitions.
+    pub partition_count: u32,
+    /// The partitions, in order.
+    pub partitions: Vec<PartitionDescription>,
+    /// How keys map to partitions. `None` if this version of the SDK does not know the function.
+    pub partitioner: Option<Partitioner>,
+    /// Its retention and storage.
+    pub settings: TopicSettings,
+    /// When it was created.
+    pub created_at: LogTime,
+    /// When it was deleted.
+    pub deleted_at: Option<LogTime>,
+    /// For a deleted topic, the time left to restore it. It counts down only while the observers run.
+    pub restorable_for: Duration,
+    #[doc(hidden)]
+    pub directory_version: u64,
+}
+
+fields!(v1::TopicDescription => TopicDescription {
+    name, id: topic_id, partition_count: partitions, partitions: partition, partitioner, settings,
+    created_at: created_at_us, deleted_at: deleted_at_us, restorable_for: restorable_ms, directory_version,
+});
+
+impl FromWire<Option<v1::TopicSettings>> for TopicSettings {
+    fn from_wire(wire: Option<v1::TopicSettings>) -> Self {
+        Retention::from(wire).into()
+    }
+}
+
+/// The topics that the caller may describe.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TopicList {
+    /// Ordered by name.
+    pub topics: Vec<TopicDescription>,
+    #[doc(hidden)]
+    pub directory_version: u64,
+}
+
+fields!(v1::ListTopicsResponse => TopicList { topics, directory_version });
+
+/// What the deletion of a topic would do.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeletionPlan {
+    /// Pass it to [`Admin::delete_topic`] within 10 minutes.
+    pub token: String,
+    /// The effect, as lines of text for humans.
+    pub effect: Vec<String>,
+}
+
+fields!(v1::DeleteTopicResponse => DeletionPlan { token: plan, effect });
 
 impl Admin {
-    /// Creates a topic with unlimited retention. The client's internal retries are idempotent.
+    /// Creates a topic.
     ///
     /// # Errors
-    /// `ALREADY_EXISTS` if the name is taken, another refusal from the observers, or `UNREACHABLE` with each address
-    /// tried.
-    pub async fn create_topic(&self, topic: &str, partitions: u32) -> Result<v1::TopicDescription, Refusal> {
-        self.create_topic_with_retention(topic, partitions, Retention::default()).await
+    /// `ALREADY_EXISTS` if the name is taken; `INVALID_ARGUMENT` if a setting is out of range, or if the nodes lack the
+    /// capacity for that many idempotency keys.
+    pub async fn create_topic(&self, spec: TopicSpec) -> Result<TopicDescription, Refusal> {
+        self.create(spec, None).await
     }
 
-    /// Creates a topic with the given retention of records, of idempotency keys and of the delivery history.
-    ///
-    /// # Errors
-    /// As [`Self::create_topic`]; `INVALID_ARGUMENT` if a limit is below one minute or 1 MiB, or if the nodes lack the
-    /// capacity for that many keys.
-    pub async fn create_topic_with_retention(
+    pub(super) async fn create(
         &self,
-        topic: &str,
-        partitions: u32,
-        retention: Retention,
-    ) -> Result<v1::TopicDescription, Refusal> {
-        self.create_topic_with_partitioner(topic, partitions, retention, Partitioner::default()).await
+        spec: TopicSpec,
+        recovery: Option<v1::TopicRecovery>,
+    ) -> Result<TopicDescription, Refusal> {
+        let request = v1::CreateTopicRequest {
+            topic: full_name(&spec.name)?,
+            partitions: spec.partitions,
+            settings: Some(spec.options.0.into()),
+            partitioner: spec.partitioner.into(),
+            recovery,
+            operation_id: new_operation_id(),
+        };
+        self.observers().call(request, rpc!(AdminClient::create_topic)).await.map(from_wire)
     }
 
-    /// Creates a topic that maps keys to partitions with `partitioner`. Choose [`Partitioner::Murmur2`] if Kafka clients
-    /// publish to it too, so that a key has one partition.
-    ///
-    /// # Errors
-    /// As [`Self::create_topic_with_retention`].
-    pub async fn create_topic_with_partitioner(
-        &self,
-        topic: &str,
-        partitions: u32,
-        retention: Retention,
-        partitioner: Partitioner,
-    ) -> Result<v1::TopicDescription, Refusal> {
-        self.create_topic_from_request(v1::CreateTopicRequest {
-            topic: topic.to_owned(),
-            partitions,
-            settings: Some(retention.into()),
-            partitioner: partitioner.into(),
-            ..Default::default()
-        })
-        .await
-    }
-
-    /// Creates a topic with any of the request's options, such as `recovery`. The operation ID is filled in.
-    ///
-    /// # Errors
-    /// As [`Self::create_topic_with_retention`].
-    pub async fn create_topic_from_request(
-        &self,
-        request: v1::CreateTopicRequest,
-    ) -> Result<v1::TopicDescription, Refusal> {
-        let request =
-            v1::CreateTopicRequest { topic: full_name(&request.topic)?, operation_id: new_operation_id(), ..request };
-        self.call(|channel| {
-            let request = request.clone();
-            async move { AdminClient::new(channel).create_topic(request).await }
-        })
-        .await
-    }
-
-    /// Changes a topic's retention, without a restart. Records outside the new limits are permanently deleted within
+    /// Changes a topic's settings, without a restart. Records outside the new limits are permanently deleted within
     /// seconds.
     ///
     /// # Errors
-    /// As [`Self::create_topic_with_retention`]; `UNKNOWN_TOPIC`.
-    pub async fn alter_topic(&self, topic: &str, change: RetentionChange) -> Result<v1::TopicDescription, Refusal> {
-        let request = v1::AlterTopicRequest {
-            topic: full_name(topic)?,
-            settings: Some(change.into()),
-            operation_id: new_operation_id(),
-        };
-        self.call(|channel| {
-            let request = request.clone();
-            async move { AdminClient::new(channel).alter_topic(request).await }
-        })
-        .await
+    /// `UNKNOWN_TOPIC`; `INVALID_ARGUMENT` as for [`Self::create_topic`].
+    pub async fn alter_topic(&self, topic: &str, options: TopicOptions) -> Result<TopicDescription, Refusal> {
+        let settings = Some(options.0.into());
+        let request = v1::AlterTopicRequest { topic: full_name(topic)?, settings, operation_id: new_operation_id() };
+        self.observers().call(request, rpc!(AdminClient::alter_topic)).await.map(from_wire)
     }
 
-    /// Deletes a topic. Without `plan` this is a dry run that returns the effect and a plan token. The data is kept for
-    /// 72 h; see [`Self::restore_topic`].
+    /// Returns what the deletion of a topic would do, and the token that executes it. It changes nothing.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`.
+    pub async fn plan_topic_deletion(&self, topic: &str) -> Result<DeletionPlan, Refusal> {
+        let request = v1::DeleteTopicRequest { topic: full_name(topic)?, ..Default::default() };
+        self.observers().call(request, rpc!(AdminClient::delete_topic)).await.map(from_wire)
+    }
+
+    /// Deletes a topic, with the token of [`Self::plan_topic_deletion`]. By default, [`Self::restore_topic`] can bring
+    /// it back for 72 h.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`; `PLAN_STALE` if the plan is for another topic with this name or is more than 10 minutes old.
-    pub async fn delete_topic(&self, topic: &str, plan: Option<&str>) -> Result<v1::DeleteTopicResponse, Refusal> {
-        let request = v1::DeleteTopicRequest {
-            topic: full_name(topic)?,
-            plan: plan.unwrap_or_default().to_owned(),
-            operation_id: new_operation_id(),
-        };
-        self.call(|channel| {
-            let request = request.clone();
-            async move { AdminClient::new(channel).delete_topic(request).await }
-        })
-        .await
+    pub async fn delete_topic(&self, topic: &str, token: &str) -> Result<(), Refusal> {
+        let plan = require_token(token, topic)?.to_owned();
+        let request = v1::DeleteTopicRequest { topic: full_name(topic)?, plan, operation_id: new_operation_id() };
+        self.observers().call(request, rpc!(AdminClient::delete_topic)).await.map(drop)
     }
 
-    /// Restores a deleted topic with its records, keys and positions. `id` selects among deleted topics with the same
-    /// name.
+    /// Restores a deleted topic with its records, keys and positions.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC` if none can be restored; `ALREADY_EXISTS` while another topic has its name.
-    pub async fn restore_topic(&self, topic: &str, id: Option<TopicId>) -> Result<v1::TopicDescription, Refusal> {
-        let request = v1::RestoreTopicRequest {
-            topic: full_name(topic)?,
-            topic_id: id.map(|id| Bytes::copy_from_slice(&id.to_bytes())).unwrap_or_default(),
-            operation_id: new_operation_id(),
-        };
-        self.call(|channel| {
-            let request = request.clone();
-            async move { AdminClient::new(channel).restore_topic(request).await }
-        })
-        .await
+    pub async fn restore_topic(&self, topic: &str) -> Result<TopicDescription, Refusal> {
+        self.restore(topic, Bytes::new()).await
     }
 
-    /// Lists all topics.
+    /// Restores one of several deleted topics that have the same name.
     ///
     /// # Errors
-    /// As [`Self::create_topic`].
-    pub async fn list_topics(&self) -> Result<v1::ListTopicsResponse, Refusal> {
-        self.topics(false).await
+    /// As [`Self::restore_topic`].
+    pub async fn restore_topic_with_id(&self, topic: &str, id: TopicId) -> Result<TopicDescription, Refusal> {
+        self.restore(topic, Bytes::copy_from_slice(&id.to_bytes())).await
+    }
+
+    async fn restore(&self, topic: &str, topic_id: Bytes) -> Result<TopicDescription, Refusal> {
+        let request = v1::RestoreTopicRequest { topic: full_name(topic)?, topic_id, operation_id: new_operation_id() };
+        self.observers().call(request, rpc!(AdminClient::restore_topic)).await.map(from_wire)
+    }
+
+    /// Lists the topics.
+    pub async fn list_topics(&self) -> Result<TopicList, Refusal> {
+        let request = v1::ListTopicsRequest { deleted: false };
+        self.observers().call(request, rpc!(DirectoryClient::list_topics)).await.map(from_wire)
     }
 
     /// Lists the deleted topics that can still be restored.
-    ///
-    /// # Errors
-    /// As [`Self::create_topic`].
-    pub async fn list_deleted_topics(&self) -> Result<v1::ListTopicsResponse, Refusal> {
-        self.topics(true).await
-    }
-
-    async fn topics(&self, deleted: bool) -> Result<v1::ListTopicsResponse, Refusal> {
-        self.call(|channel| async move { directory(channel).list_topics(v1::ListTopicsRequest { deleted }).await })
-            .await
+    pub async fn list_deleted_topics(&self) -> Result<TopicList, Refusal> {
+        let request = v1::ListTopicsRequest { deleted: true };
+        self.observers().call(request, rpc!(DirectoryClient::list_topics)).await.map(from_wire)
     }
 
     /// Describes a topic and its partitions.
     ///
     /// # Errors
-    /// As [`Self::create_topic`]; `UNKNOWN_TOPIC`.
-    pub async fn describe_topic(&self, topic: &str) -> Result<v1::TopicDescription, Refusal> {
-        let topic = full_name(topic)?;
-        self.call(|channel| {
-            let request = v1::DescribeTopicRequest { topic: topic.clone() };
-            async move { directory(channel).describe_topic(request).await }
-        })
-        .await
+    /// `UNKNOWN_TOPIC`.
+    pub async fn describe_topic(&self, topic: &str) -> Result<TopicDescription, Refusal> {
+        let request = v1::DescribeTopicRequest { topic: full_name(topic)? };
+        self.observers().call(request, rpc!(DirectoryClient::describe_topic)).await.map(from_wire)
     }
+}
+
+/// Refuses an empty plan token. The observers would take the call for a dry run, and it would seem to have succeeded.
+pub(super) fn require_token<'a>(token: &'a str, subject: &str) -> Result<&'a str, Refusal> {
+    if token.is_empty() {
+        let action = "pass the token that the dry run returned";
+        return Err(Refusal::new(Reason::InvalidArgument, "the plan token is empty", subject, action));
+    }
+    Ok(token)
 }

@@ -16,7 +16,7 @@ use super::fetch_call::{fetch, Fetched};
 use super::outage::Outages;
 use crate::core::consumer_record::corrupt;
 use crate::core::start_at::StartAt;
-use crate::net::routing::leader_client::{Leader, LeaderClient};
+use crate::net::leader_client::{Leader, LeaderClient};
 use crate::net::security::needing;
 
 /// Timeout for looking up start offsets.
@@ -164,7 +164,9 @@ impl Fetcher {
         if self.corrupt_responses >= MAX_CORRUPT_RESPONSES {
             return Err(refusal);
         }
-        self.client.on_refusal(node, Refusal { reason: Reason::Unreachable, ..refusal });
+        let mut refusal = refusal;
+        refusal.reason = Reason::Unreachable;
+        self.client.on_refusal(node, refusal);
         Ok(())
     }
 }

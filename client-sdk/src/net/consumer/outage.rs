@@ -10,6 +10,7 @@ use quorate_proto::refusal::Refusal;
 
 /// A partition whose fetches fail. The consumer keeps retrying it.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Outage {
     /// The partition.
     pub partition: PartitionNo,

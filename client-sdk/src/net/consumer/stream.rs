@@ -18,8 +18,8 @@ use super::outage::{Outage, Outages};
 use crate::core::consumer_record::{ChunkCursor, ConsumerRecord};
 use crate::core::start_at::StartAt;
 use crate::net::context::ClientContext;
-use crate::net::group::GroupConsumerBuilder;
-use crate::net::routing::leader_client::LeaderClient;
+
+use crate::net::leader_client::LeaderClient;
 use crate::net::security::needing;
 
 /// Lower bound for the `max_bytes` of a fetch.
@@ -27,14 +27,14 @@ pub(crate) const FETCH_BYTES_MIN: u32 = 1 << 20;
 /// Upper bound for the `max_bytes` of a fetch.
 const FETCH_BYTES_MAX: u32 = 4 << 20;
 
-/// Configures a [`Consumer`]. Created by [`crate::net::Client::consumer`].
+/// Configures a [`Consumer`]. Created by [`crate::Client::consumer`].
 #[derive(Clone, Debug)]
 pub struct ConsumerBuilder {
-    context: Arc<ClientContext>,
-    topic: String,
-    start: Option<StartAt>,
-    starts: BTreeMap<PartitionNo, StartAt>,
-    partitions: Option<BTreeSet<PartitionNo>>,
+    pub(crate) context: Arc<ClientContext>,
+    pub(crate) topic: String,
+    pub(crate) start: Option<StartAt>,
+    pub(crate) starts: BTreeMap<PartitionNo, StartAt>,
+    pub(crate) partitions: Option<BTreeSet<PartitionNo>>,
     prefetch_bytes: u32,
 }
 
@@ -69,17 +69,6 @@ impl ConsumerBuilder {
     pub fn prefetch_bytes(mut self, bytes: u32) -> Self {
         self.prefetch_bytes = bytes;
         self
-    }
-
-    /// Consumes as a member of a consumer group, which shares the partitions and stores its progress in the cluster.
-    ///
-    /// An earlier [`Self::start_at`] becomes [`GroupConsumerBuilder::start_at`]. The group chooses the partitions, so
-    /// `build` fails with `INVALID_ARGUMENT` after [`Self::partitions`] or [`Self::start_partition_at`].
-    /// [`GroupConsumerBuilder::buffer_bytes`] takes the place of [`Self::prefetch_bytes`].
-    #[must_use]
-    pub fn group(self, group: impl Into<String>) -> GroupConsumerBuilder {
-        let selects_partitions = self.partitions.is_some() || !self.starts.is_empty();
-        GroupConsumerBuilder::new(self.context, self.topic, group.into(), self.start, selects_partitions)
     }
 
     /// Waits for the topic's routes (at most 5 s), looks up the start offsets (at most 15 s) and starts fetching.

@@ -12,13 +12,14 @@ use super::consumer::GroupConsumer;
 use super::driver::Driver;
 use crate::core::group::{GroupConfig, GroupCore};
 use crate::core::start_at::StartAt;
+use crate::net::consumer::stream::ConsumerBuilder;
 use crate::net::context::ClientContext;
 use crate::net::security::needing;
 
 /// How long `build` tries to reach the observer leader.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Configures a [`GroupConsumer`]. Created by [`ConsumerBuilder::group`](crate::net::ConsumerBuilder::group).
+/// Configures a [`GroupConsumer`]. Created by [`ConsumerBuilder::group`](crate::ConsumerBuilder::group).
 #[derive(Clone, Debug)]
 pub struct GroupConsumerBuilder {
     context: Arc<ClientContext>,
@@ -28,8 +29,21 @@ pub struct GroupConsumerBuilder {
     selects_partitions: bool,
 }
 
+impl ConsumerBuilder {
+    /// Consumes as a member of a consumer group, which shares the partitions and stores its progress in the cluster.
+    ///
+    /// An earlier [`Self::start_at`] becomes [`GroupConsumerBuilder::start_at`]. The group chooses the partitions, so
+    /// `build` fails with `INVALID_ARGUMENT` after [`Self::partitions`] or [`Self::start_partition_at`].
+    /// [`GroupConsumerBuilder::buffer_bytes`] takes the place of [`Self::prefetch_bytes`].
+    #[must_use]
+    pub fn group(self, group: impl Into<String>) -> GroupConsumerBuilder {
+        let selects_partitions = self.partitions.is_some() || !self.starts.is_empty();
+        GroupConsumerBuilder::new(self.context, self.topic, group.into(), self.start, selects_partitions)
+    }
+}
+
 impl GroupConsumerBuilder {
-    pub(crate) fn new(
+    fn new(
         context: Arc<ClientContext>,
         topic: String,
         group: String,

@@ -11,7 +11,8 @@ use futures::Stream;
 use quorate_proto::refusal::Refusal;
 use tokio::task::JoinHandle;
 
-use super::delivery::{shut_down, Delivery};
+use super::commit::shut_down;
+use super::delivery::Delivery;
 use super::handle::GroupHandle;
 use crate::core::group::GroupCore;
 

@@ -13,11 +13,11 @@ use quorate_proto::refusal::Refusal;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::broadcast::Receiver;
 
-use super::delivery::CommitFuture;
+use super::commit::CommitFuture;
 use super::shared::Shared;
 use crate::core::group::{GroupCore, GroupEvent, PartitionStatus};
 use crate::core::start_at::StartAt;
-use crate::net::Outage;
+use crate::net::consumer::outage::Outage;
 
 /// Controls a [`GroupConsumer`](super::GroupConsumer), which also dereferences to it. Cloning is cheap. A handle does
 /// not keep the member in its group.

@@ -10,7 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::core::group::StreamId;
 use crate::net::security::Channel;
-use crate::net::transport::status;
+use crate::net::status;
 
 /// A response on a stream, or the reason for its end.
 pub(super) type StreamInput = (StreamId, Result<v1::MemberAssignment, Refusal>);

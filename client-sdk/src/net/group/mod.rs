@@ -1,10 +1,11 @@
 //! The group consumer: a shell around [`GroupCore`](crate::core::group::GroupCore).
 //!
-//! - `builder`, `consumer`, `handle`, `delivery`, `process`: the public API. It calls the core directly, through the
-//!   mutex in `shared`, so a record costs no message between tasks.
+//! - `builder`, `consumer`, `handle`, `delivery`, `commit`, `process`: the public API. It calls the core directly,
+//!   through the mutex in `shared`, so a record costs no message between tasks.
 //! - `driver`: the task that executes the core's effects, with `join_stream`, `requests` and `telemetry`.
 
 mod builder;
+mod commit;
 mod consumer;
 mod delivery;
 mod driver;
@@ -16,6 +17,7 @@ mod shared;
 mod telemetry;
 
 pub use builder::GroupConsumerBuilder;
+pub use commit::CommitFuture;
 pub use consumer::GroupConsumer;
-pub use delivery::{CommitFuture, Delivery};
+pub use delivery::Delivery;
 pub use handle::{GroupEvents, GroupHandle};

@@ -12,12 +12,13 @@ use crate::core::config::OnGap;
 use crate::core::group::{Request, Response};
 use crate::core::record::Record;
 use crate::core::routes::TopicRoutes;
+use crate::net::admin::{Admin, TopicSpec};
 use crate::net::consumer::fetcher::Fetcher;
 use crate::net::consumer::outage::Outages;
 use crate::net::context::ClientContext;
-use crate::net::routing::leader_client::{CallError, LeaderClient};
+use crate::net::leader_client::{CallError, LeaderClient};
+use crate::net::producer::handle::{Producer, ProducerBuilder};
 use crate::net::transport::channels::{offsets, Channels};
-use crate::net::{Admin, Producer, ProducerBuilder};
 
 /// The core cancels the requests that it no longer needs.
 const NO_TIMEOUT: Duration = Duration::MAX;
@@ -99,7 +100,7 @@ impl Requests {
             return Ok(Arc::clone(producer));
         }
         if self.context.table().topic(&self.dead_letter_topic).is_none() {
-            match Admin::new(Arc::clone(&self.context)).create_topic(&self.dead_letter_topic, 1).await {
+            match Admin::new(Arc::clone(&self.context)).create_topic(TopicSpec::new(&self.dead_letter_topic)).await {
                 Err(refusal) if refusal.reason != Reason::AlreadyExists => return Err(refusal),
                 _ => {}
             }

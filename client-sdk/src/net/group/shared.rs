@@ -11,13 +11,10 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 use tokio::sync::{oneshot, Notify};
 
-use super::delivery::CommitFuture;
+use super::commit::{shut_down, CommitFuture, Outcome};
 use crate::core::group::{Commit, Delivery, Effect, GroupCore};
 use crate::net::consumer::outage::Outages;
 use crate::net::context::ClientContext;
-
-/// The outcome of one commit. All operations in the commit clone the same receiver.
-pub(super) type Outcome = futures::future::Shared<oneshot::Receiver<Result<(), Refusal>>>;
 
 #[derive(Debug)]
 struct State {
@@ -97,7 +94,7 @@ impl Shared {
     pub fn commit(&self, operation: impl FnOnce(&mut GroupCore, BootTime) -> Commit) -> CommitFuture {
         self.change(true, |state, now| match operation(&mut state.core, now) {
             Commit::Done(outcome) => CommitFuture::done(outcome),
-            Commit::Pending(_) if state.is_orphaned => CommitFuture::done(Err(super::delivery::shut_down())),
+            Commit::Pending(_) if state.is_orphaned => CommitFuture::done(Err(shut_down())),
             Commit::Pending(ticket) => {
                 let (_, outcome) = state.commits.entry(ticket).or_insert_with(|| {
                     let (sender, receiver) = oneshot::channel();
@@ -117,7 +114,7 @@ impl Shared {
             match next {
                 Poll::Pending if state.is_orphaned => {
                     state.is_stopped = true;
-                    return Poll::Ready(Some(Err(super::delivery::shut_down())));
+                    return Poll::Ready(Some(Err(shut_down())));
                 }
                 Poll::Pending => state.reader = Some(waker.clone()),
                 Poll::Ready(Some(Ok(_))) => state.deliveries += 1,

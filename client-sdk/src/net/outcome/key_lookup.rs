@@ -19,14 +19,14 @@ use crate::core::error;
 use crate::core::key_outcome::KeyOutcome;
 use crate::core::routes::TopicRoutes;
 use crate::net::context::ClientContext;
-use crate::net::routing::leader_client::{CallError, LeaderClient};
+use crate::net::leader_client::{CallError, LeaderClient};
 use crate::net::security::needing;
 use crate::net::trace::{trace, KeyTrace};
 
 /// Default timeout of a lookup.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A query for the record with a given idempotency key. Created by [`crate::net::Client::key_lookup`].
+/// A query for the record with a given idempotency key. Created by [`crate::Client::key_lookup`].
 ///
 /// [`Self::outcome`] and [`Self::resolve`] follow the leader through failovers. Both can be retried or cancelled at any
 /// time.
@@ -272,9 +272,67 @@ fn into_outcome(
 }
 
 /// Why a record was not acknowledged. If its outcome is unknown, [`Unresolved::resolve`] determines it.
-pub type SendError = error::SendError<Unresolved>;
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum SendError {
+    /// The cluster or the client refused the record. This is definite: this send will never put it in the log.
+    #[error("{0}")]
+    Refused(Arc<Refusal>),
+    /// The record may be in the log. Either the client abandoned it without a response, or the partition no longer
+    /// knows whether an earlier copy was applied.
+    #[error("{0}")]
+    Unresolved(Arc<Unresolved>),
+}
 
-/// A record whose outcome is unknown, with the means to resolve it. Dereferences to [`error::Unresolved`].
+impl SendError {
+    pub(crate) fn new(error: error::SendError, context: &Arc<ClientContext>, topic: &Arc<TopicRoutes>) -> Self {
+        match error {
+            error::SendError::Refused(refusal) => Self::Refused(refusal),
+            error::SendError::Unresolved(record) => Self::Unresolved(Arc::new(Unresolved::new(record, context, topic))),
+        }
+    }
+
+    /// Creates a definite error from a refusal.
+    #[must_use]
+    pub fn refused(refusal: Refusal) -> Self {
+        Self::Refused(Arc::new(refusal))
+    }
+
+    /// Returns the stable error code.
+    #[must_use]
+    pub fn reason(&self) -> Reason {
+        self.refusal().reason
+    }
+
+    /// Returns the details: what failed, on which object, whether it may have been applied, and what to do.
+    #[must_use]
+    pub fn refusal(&self) -> &Refusal {
+        match self {
+            Self::Refused(refusal) => refusal,
+            Self::Unresolved(unresolved) => unresolved.refusal(),
+        }
+    }
+
+    /// Returns true if the record is not in the log and never will be. The opposite of [`Self::maybe_applied`].
+    #[must_use]
+    pub fn is_definite(&self) -> bool {
+        matches!(self, Self::Refused(_))
+    }
+
+    /// Returns true if the record may be in the log.
+    #[must_use]
+    pub fn maybe_applied(&self) -> bool {
+        !self.is_definite()
+    }
+
+    /// Returns true if sending the record again may succeed. If [`Self::maybe_applied`] is also true, a retry is only
+    /// safe with an idempotency key.
+    #[must_use]
+    pub fn is_retriable(&self) -> bool {
+        self.maybe_applied() || self.refusal().is_retriable()
+    }
+}
+
+/// A record whose outcome is unknown, with the means to resolve it.
 #[derive(Clone, Debug)]
 pub struct Unresolved {
     record: Arc<error::Unresolved>,
@@ -289,7 +347,7 @@ enum Resolver {
 }
 
 impl Unresolved {
-    pub(crate) fn new(record: Arc<error::Unresolved>, context: &Arc<ClientContext>, topic: &Arc<TopicRoutes>) -> Self {
+    fn new(record: Arc<error::Unresolved>, context: &Arc<ClientContext>, topic: &Arc<TopicRoutes>) -> Self {
         let Some(key) = record.idempotency_key.clone() else {
             let resolver = Some(Resolver::ByLogScan(LogScan::new(context, topic)));
             return Self { record, resolver };
@@ -309,7 +367,7 @@ impl Unresolved {
     /// Without an idempotency key, the client scans the log from the last acknowledged record, which can take a while
     /// on a busy partition. The result is `Indeterminate` if retention may have deleted the record. It is also
     /// `Indeterminate` if a named producer's record is not in the log yet: the next session decides that, and
-    /// [`crate::net::Producer::resume`] reports it. Records that the producer is still retrying in the same batch may
+    /// [`crate::Producer::resume`] reports it. Records that the producer is still retrying in the same batch may
     /// become unresolved too.
     ///
     /// Cancellation: safe. The next call reports what was decided.
@@ -354,6 +412,24 @@ impl Unresolved {
         Err(Refusal::new(Reason::KeyConflict, what, format!("{partition}, offset {}", response.offset), action))
     }
 
+    /// Returns why the record was abandoned.
+    #[must_use]
+    pub fn refusal(&self) -> &Refusal {
+        &self.record.refusal
+    }
+
+    /// Returns the partition that the record was sent to.
+    #[must_use]
+    pub fn partition(&self) -> PartitionNo {
+        self.record.partition
+    }
+
+    /// Returns the record's idempotency key.
+    #[must_use]
+    pub fn idempotency_key(&self) -> Option<&Bytes> {
+        self.record.idempotency_key.as_ref()
+    }
+
     /// Returns the lookup for the record's idempotency key; `None` if it has no such key.
     #[must_use]
     pub fn key_lookup(&self) -> Option<&KeyLookup> {
@@ -364,6 +440,7 @@ impl Unresolved {
     }
 }
 
+#[doc(hidden)]
 impl From<error::Unresolved> for Unresolved {
     /// Wraps a record that has no client and therefore cannot be resolved.
     fn from(record: error::Unresolved) -> Self {
@@ -371,17 +448,12 @@ impl From<error::Unresolved> for Unresolved {
     }
 }
 
+#[doc(hidden)]
 impl Deref for Unresolved {
     type Target = error::Unresolved;
 
     fn deref(&self) -> &error::Unresolved {
         &self.record
-    }
-}
-
-impl AsRef<Refusal> for Unresolved {
-    fn as_ref(&self) -> &Refusal {
-        &self.record.refusal
     }
 }
 

@@ -18,13 +18,13 @@ use crate::core::consumer_record::corrupt;
 use crate::core::error::Unresolved;
 use crate::core::key_outcome::KeyOutcome;
 use crate::core::routes::TopicRoutes;
+use crate::core::start_at::StartAt;
 use crate::core::takeover::{fence_batch, TakeoverRequest, TakeoverResponse};
 use crate::net::consumer::fetch_call::{parse_batches, NO_BATCHES};
 use crate::net::consumer::stream::FETCH_BYTES_MIN;
 use crate::net::context::ClientContext;
-use crate::net::producer::resume::send_takeover_request;
-use crate::net::routing::leader_client::{CallError, LeaderClient};
-use crate::net::StartAt;
+use crate::net::leader_client::{CallError, LeaderClient};
+use crate::net::takeover::send_takeover_request;
 
 /// Delay before retrying a fence while a later epoch's batch is uncommitted.
 const FENCE_RETRY_DELAY: Duration = Duration::from_millis(20);

@@ -24,11 +24,11 @@ use crate::core::producer::ProducerCore;
 use crate::core::receipt::{ProducerStats, Receipt};
 use crate::core::record::Record;
 use crate::core::routes::TopicRoutes;
-use crate::net::admin::topic_wait::Missing;
 use crate::net::context::ClientContext;
-use crate::net::outcome::key_lookup::{SendError, Unresolved};
+use crate::net::outcome::key_lookup::SendError;
 use crate::net::routing::route_watch::RouteState;
 use crate::net::security::needing;
+use crate::net::topic_wait::Missing;
 use crate::net::transport::channels::Purpose;
 
 /// A record's outcome, as the application sees it.
@@ -420,7 +420,7 @@ impl Driver {
                 self.outstanding.remove(&token.generation);
             }
         }
-        let outcome = outcome.map_err(|error| error.map(|record| Unresolved::new(record, &self.context, &self.topic)));
+        let outcome = outcome.map_err(|error| SendError::new(error, &self.context, &self.topic));
         // The application may have dropped the future.
         let _ = token.sender.send(outcome);
     }

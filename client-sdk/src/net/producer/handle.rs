@@ -29,7 +29,7 @@ use crate::net::context::ClientContext;
 use crate::net::outcome::key_lookup::{KeyLookup, SendError};
 use crate::net::security::needing;
 
-/// Configures a [`Producer`]. Created by [`crate::net::Client::producer`].
+/// Configures a [`Producer`]. Created by [`crate::Client::producer`].
 #[derive(Clone, Debug)]
 pub struct ProducerBuilder {
     context: Arc<ClientContext>,
@@ -63,8 +63,8 @@ impl ProducerBuilder {
 
     /// Sets the maximum time from `send` to a record's outcome, including retries. Default 15 s; range 10 ms to 5 min.
     #[must_use]
-    pub fn delivery_timeout(mut self, deadline: Duration) -> Self {
-        self.config.delivery_timeout = deadline;
+    pub fn delivery_timeout(mut self, timeout: Duration) -> Self {
+        self.config.delivery_timeout = timeout;
         self
     }
 
@@ -91,18 +91,24 @@ impl ProducerBuilder {
         self
     }
 
+    /// Sets the maximum size of a batch. Default 256 KiB; range 1 KiB to 1 MiB.
+    #[must_use]
+    pub fn batch_bytes(mut self, bytes: u32) -> Self {
+        self.config.batch_bytes = bytes;
+        self
+    }
+
+    /// Sets the maximum number of unanswered batches per partition. Default 4; range 1 to 32.
+    #[must_use]
+    pub fn max_in_flight_batches(mut self, batches: u8) -> Self {
+        self.config.max_in_flight_batches = batches;
+        self
+    }
+
     /// Sets the compression codec for batches. Default: no compression.
     #[must_use]
     pub fn compression(mut self, codec: Codec) -> Self {
         self.codec = codec;
-        self
-    }
-
-    /// Replaces all settings. A named producer ignores `config.on_gap`.
-    #[must_use]
-    pub fn config(mut self, config: ProducerConfig) -> Self {
-        self.on_gap = None;
-        self.config = config;
         self
     }
 
@@ -147,6 +153,7 @@ impl ProducerBuilder {
 
 /// The error of [`Producer::try_send`]. It returns the record to the caller.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct TrySendError {
     /// The record, unchanged.
     pub record: Record,
@@ -334,7 +341,7 @@ impl Producer {
     }
 
     /// Looks up the outcome of any producer's record in this topic by its idempotency key, without changing anything.
-    /// [`crate::net::Client::key_lookup`] offers more options.
+    /// [`crate::Client::key_lookup`] offers more options.
     ///
     /// Cancellation: safe.
     ///

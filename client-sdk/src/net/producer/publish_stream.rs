@@ -16,7 +16,7 @@ use tonic::{Status, Streaming};
 
 use crate::core::leader_tracker::denies_access;
 use crate::net::security::Channel;
-use crate::net::transport::status::{describe, refusal};
+use crate::net::status::{describe, refusal};
 
 /// The node counts as unreachable if it does not accept the stream within this time.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);

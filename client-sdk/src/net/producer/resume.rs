@@ -4,26 +4,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::try_join_all;
 use quorate_proto::hash::named_producer;
 use quorate_proto::ids::{PartitionNo, ProducerEpoch, Sequence};
 use quorate_proto::produced_record::ProducedRecord;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
-use quorate_proto::v1::{self, publish_request::Payload, publish_response};
-use tokio::time::Instant;
-use tonic::{Response, Status};
 
+use tokio::time::Instant;
+
+use crate::core::consumer_record::ConsumerRecord;
 use crate::core::progress::{SourceProgress, POSITION_HEADER};
 use crate::core::receipt::Receipt;
 use crate::core::record::{parse_position, Record};
 use crate::core::routes::TopicRoutes;
-use crate::core::takeover::{ProducerIdentity, Takeover, TakeoverRequest, TakeoverResponse, TakeoverResult};
+use crate::core::start_at::StartAt;
+use crate::core::takeover::{ProducerIdentity, Takeover, TakeoverResult};
+use crate::net::consumer::stream::ConsumerBuilder;
 use crate::net::context::ClientContext;
-use crate::net::routing::leader_client::{CallError, LeaderClient};
-use crate::net::transport::status;
-use crate::net::{ConsumerBuilder, ConsumerRecord, StartAt};
+use crate::net::leader_client::{CallError, LeaderClient};
+use crate::net::takeover::send_takeover_request;
 
 /// The takeover results for every partition of a topic.
 #[derive(Debug)]
@@ -71,60 +71,9 @@ async fn take_over_partition(
     }
 }
 
-/// Sends a takeover request to the partition's current leader.
-pub(crate) async fn send_takeover_request(
-    leader: &mut LeaderClient,
-    client_id: &str,
-    takeover_request: TakeoverRequest,
-    deadline: Instant,
-) -> Result<TakeoverResponse, CallError> {
-    let left = deadline.saturating_duration_since(Instant::now());
-    let cluster_id = leader.cluster_id();
-    match takeover_request {
-        TakeoverRequest::Describe(producer) => {
-            let producer_id = Bytes::copy_from_slice(&producer.to_bytes());
-            let request = v1::DescribeProducerRequest { partition: None, producer_id, cluster_id };
-            let known = leader.call(left, |mut log, partition| {
-                let request = v1::DescribeProducerRequest { partition: Some(partition), ..request.clone() };
-                async move { log.describe_producer(request).await }
-            });
-            known.await.map(TakeoverResponse::Described)
-        }
-        TakeoverRequest::Fence(batch) => {
-            let request = v1::PublishRequest {
-                payload: Some(Payload::Batch(batch)),
-                deadline_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1),
-                cluster_id,
-                client_id: client_id.to_owned(),
-                ..v1::PublishRequest::default()
-            };
-            let fenced = leader.call(left, |mut log, partition| {
-                let request = v1::PublishRequest { partition: Some(partition), ..request.clone() };
-                async move { fenced(log.publish_once(request).await) }
-            });
-            fenced.await
-        }
-    }
-}
-
-/// Converts the result of publishing a fence. `PRODUCER_FENCED` is a valid response here, not a failure to retry.
-fn fenced(answer: Result<Response<v1::PublishResponse>, Status>) -> Result<Response<TakeoverResponse>, Status> {
-    match answer {
-        Ok(response) => match response.into_inner().result {
-            Some(publish_response::Result::Receipt(receipt)) => {
-                Ok(Response::new(TakeoverResponse::FenceCommitted(receipt)))
-            }
-            _ => Err(Status::unavailable("the response has no receipt")),
-        },
-        Err(status) if status::refusal(&status, "").reason == Reason::ProducerFenced => {
-            Ok(Response::new(TakeoverResponse::Superseded))
-        }
-        Err(status) => Err(status),
-    }
-}
-
 /// The last record that earlier sessions of a named producer committed to a partition.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct LastCommitted {
     /// The record's receipt. `durable_on` is empty.
     pub receipt: Receipt,
@@ -137,7 +86,7 @@ pub struct LastCommitted {
 }
 
 /// What earlier sessions of a named producer committed. Final, because they are fenced. Returned by
-/// [`crate::net::Producer::resume`].
+/// [`crate::Producer::resume`].
 #[derive(Clone, Debug)]
 pub struct ResumePoint {
     last: BTreeMap<PartitionNo, LastCommitted>,

@@ -54,11 +54,11 @@ impl Telemetry {
         let topic = &self.topic;
         match event {
             StallEvent::Started { partition, cause } => {
-                tracing::warn!(%topic, %partition, reason = cause.reason.as_str_name(), "publishing is stalled: {}", cause.message);
+                tracing::warn!(%topic, %partition, reason = cause.reason.as_str(), "publishing is stalled: {}", cause.message);
             }
             StallEvent::Ongoing { duration: lasted, partitions, buffered_records: waiting, cause } => {
                 tracing::warn!(
-                    %topic, ?lasted, partitions, waiting, reason = cause.reason.as_str_name(),
+                    %topic, ?lasted, partitions, waiting, reason = cause.reason.as_str(),
                     "publishing is still stalled: {} ({})", cause.message, cause.subject
                 );
             }

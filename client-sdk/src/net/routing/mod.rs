@@ -1,6 +1,4 @@
-//! Finds leaders. `dns` expands observer names, `route_watch` receives their routes, and `leader_client` sends
-//! requests to a partition's current leader.
+//! Keeps the routes current. `dns` expands observer names, and `route_watch` receives their routes.
 
 pub(super) mod dns;
-pub(super) mod leader_client;
 pub(super) mod route_watch;

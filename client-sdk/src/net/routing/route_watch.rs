@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use crate::core::backoff::Jitter;
 use crate::core::leader_tracker::denies_access;
 use crate::core::routes::RouteTable;
+use crate::net::status;
 use crate::net::transport::channels::{Channels, Purpose, MESSAGE_MAX};
-use crate::net::transport::{status, tls_probe};
-use crate::net::ConnectErrorKind;
+use crate::net::transport::tls_probe;
 
 /// A `WatchRoutes` call fails if its first snapshot does not arrive within this time.
 const FIRST_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -83,6 +83,19 @@ impl Watchers {
         }
         self.failures.send_modify(|failures| drop(failures.insert(address.to_owned(), failure)));
     }
+}
+
+/// Why a client could not connect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConnectErrorKind {
+    /// No observer answered. A retry may succeed.
+    Unreachable,
+    /// A certificate was refused, or only one side uses TLS.
+    Tls,
+    /// The observers refused the credentials, with `UNAUTHENTICATED` or `FORBIDDEN`, or the client's version, with
+    /// `UNSUPPORTED_VERSION`.
+    Refused(Refusal),
 }
 
 /// Why a route stream ended, or could not be opened.

@@ -19,7 +19,7 @@ use tower::{Service, ServiceExt};
 
 use super::credentials::{Credentials, Secret};
 use super::lockout::Lockouts;
-use crate::net::transport::status;
+use crate::net::status;
 
 /// Its `UNAUTHENTICATED` may concern the old password in the request, and not the header.
 const SET_PASSWORD: &str = "/quorate.v1.Security/SetPassword";
@@ -56,6 +56,7 @@ impl Login {
 /// If a server refuses a token and its source has a newer one, the call fails with `BUSY`, so that it is retried.
 /// Otherwise calls with the refused password or token fail locally for the next 2 to 30 s, with the same refusal.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct Channel {
     inner: tonic::transport::Channel,
     address: Arc<str>,

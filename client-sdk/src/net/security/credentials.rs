@@ -9,7 +9,6 @@ use base64::prelude::{Engine, BASE64_STANDARD};
 use futures::{FutureExt, TryFutureExt};
 use quorate_proto::refusal::Refusal;
 use tonic::codegen::http::HeaderValue;
-use tonic::codegen::StdError;
 
 use super::tokens::{bearer, Source, Tokens};
 
@@ -59,7 +58,7 @@ impl Credentials {
     pub fn token_provider<F, Fut>(provider: F) -> Self
     where
         F: Fn() -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<String, StdError>> + Send + 'static,
+        Fut: Future<Output = Result<String, Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
     {
         let provider = move || provider().map_err(|error| format!("the token provider failed: {error}")).boxed();
         Self(Some(Secret::Renewable(Tokens::new(Source::Provider(Box::new(provider))))))

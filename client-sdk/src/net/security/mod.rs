@@ -75,6 +75,7 @@ impl SecurityConfig {
     ///
     /// # Errors
     /// `UNAUTHENTICATED` if no token can be obtained.
+    #[doc(hidden)]
     pub async fn authorization(&self) -> Result<Option<HeaderValue>, Refusal> {
         match &self.login {
             Some(login) => login.header().await.map(Some),
@@ -87,6 +88,7 @@ impl SecurityConfig {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the address is malformed.
+    #[doc(hidden)]
     pub fn channel(&self, address: &str) -> Result<Channel, Refusal> {
         self.channel_with(address, |endpoint| endpoint)
     }
@@ -95,6 +97,7 @@ impl SecurityConfig {
     ///
     /// # Errors
     /// As [`Self::channel`].
+    #[doc(hidden)]
     pub fn channel_with(&self, address: &str, adjust: impl FnOnce(Endpoint) -> Endpoint) -> Result<Channel, Refusal> {
         let name = address.to_owned();
         self.dial(address, move || name.clone(), adjust)

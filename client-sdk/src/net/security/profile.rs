@@ -22,6 +22,7 @@ impl ProfileError {
 /// Where a cluster is, and how to authenticate to it. A profile names the files with secrets, and contains none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
 pub struct Profile {
     /// The observers, as `host:port`.
     pub observers: Vec<String>,
@@ -68,6 +69,7 @@ impl Profile {
     }
 
     /// The paths of the files that the profile names.
+    #[doc(hidden)]
     pub fn files_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
         let Self { ca_file, cert_file, key_file, password_file, token_file, .. } = self;
         [ca_file, cert_file, key_file, password_file, token_file].into_iter().flatten()

@@ -191,7 +191,7 @@ fn handle_publish(node: &Node, request: v1::PublishRequest) -> v1::PublishRespon
 
 /// Encodes a refusal for a unary call.
 fn status(refusal: Refusal) -> Status {
-    crate::net::transport::status::tests::status_of(refusal)
+    crate::net::status::tests::status_of(refusal)
 }
 
 #[tonic::async_trait]

@@ -10,9 +10,11 @@ use bytes::Bytes;
 use quorate_proto::ids::{ClusterId, Offset, PartitionNo};
 use quorate_proto::refusal::Reason;
 
+use super::admin::TopicSpec;
 use super::blocking::BlockingClient;
-use super::{Client, Consumer, DeliveryFuture, Producer, StartAt};
+use super::{Client, Consumer, DeliveryFuture, Producer};
 use crate::core::record::Record;
+use crate::core::start_at::StartAt;
 use fake_cluster::{FakeCluster, CLUSTER};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -187,8 +189,8 @@ async fn dropping_a_producer_abandons_its_buffered_records() {
 async fn admin_calls_find_the_observer_leader() {
     let fake = FakeCluster::start(3).await;
     let client = client(&fake).await;
-    let topic = client.admin().create_topic("payments", 3).await.expect("created");
-    assert_eq!((topic.name.as_str(), topic.partitions), ("default/payments", 3));
+    let topic = client.admin().create_topic(TopicSpec::new("payments").partitions(3)).await.expect("created");
+    assert_eq!((topic.name.as_str(), topic.partition_count), ("default/payments", 3));
     assert_eq!(fake.state().created, ["default/payments"], "once, by the leader");
     let unknown = client.admin().describe_topic("payments").await.expect_err("unknown");
     assert_eq!((unknown.reason, unknown.message.as_str()), (Reason::UnknownTopic, "there is no such topic"));

@@ -1,7 +1,7 @@
 //! Tests of a named producer that is killed and resumes.
 
 use super::*;
-use crate::core::config::{OnGap, ProducerConfig};
+use crate::core::config::OnGap;
 use crate::net::SendError;
 
 /// Publishes the source from where the previous session stopped, and awaits the outcomes.
@@ -66,7 +66,6 @@ async fn the_older_of_two_processes_with_the_same_name_is_fenced() {
     let named = || client.producer("orders").name("gw-3").expect("a name");
     let refused = named().on_gap(OnGap::Continue).build().await.expect_err("a record would be lost at resume");
     assert_eq!(refused.reason, Reason::InvalidArgument);
-    named().config(ProducerConfig::default()).build().await.expect("`config` does not count as choosing `on_gap`");
     let unnamed = client.producer("orders").build().await.expect("known");
     assert_eq!(unnamed.resume().await.expect_err("no name").reason, Reason::InvalidArgument);
 }

@@ -1,6 +1,4 @@
-//! gRPC plumbing: connections (`channels`), and the conversion of statuses into refusals (`status`).
-//! `tls_probe` explains the failure of a plaintext client on a secure cluster.
+//! gRPC connections (`channels`). `tls_probe` explains the failure of a plaintext client on a secure cluster.
 
 pub(super) mod channels;
-pub(super) mod status;
 pub(super) mod tls_probe;

@@ -25,7 +25,7 @@ const ELLIPSIS: &str = "...";
 fn limits(chain: AuditChain) -> Limits {
     match chain {
         AuditChain::Admin => ADMIN,
-        AuditChain::Denials => DENIALS,
+        _ => DENIALS,
     }
 }
 

@@ -33,7 +33,7 @@ impl AuditLog {
     pub fn chain(&self, chain: AuditChain) -> &Chain {
         match chain {
             AuditChain::Admin => &self.admin,
-            AuditChain::Denials => &self.denials,
+            _ => &self.denials,
         }
     }
 
@@ -45,7 +45,7 @@ impl AuditLog {
     fn chain_mut(&mut self, chain: AuditChain) -> &mut Chain {
         match chain {
             AuditChain::Admin => &mut self.admin,
-            AuditChain::Denials => &mut self.denials,
+            _ => &mut self.denials,
         }
     }
 

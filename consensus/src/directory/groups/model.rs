@@ -97,11 +97,11 @@ impl ConsumerGroup {
     #[must_use]
     pub fn state(&self) -> v1::GroupState {
         if self.members.is_empty() {
-            v1::GroupState::GroupEmpty
+            v1::GroupState::Empty
         } else if self.topics.values().flat_map(Subscription::ownerships).any(|(_, owner)| owner.revoked.is_some()) {
-            v1::GroupState::GroupRebalancing
+            v1::GroupState::Rebalancing
         } else {
-            v1::GroupState::GroupStable
+            v1::GroupState::Stable
         }
     }
 }

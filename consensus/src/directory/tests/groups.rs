@@ -184,7 +184,7 @@ proptest! {
                     None => prop_assert!(new.is_none_or(|new| new.epoch > epoch && new.revoked.is_none())),
                 }
             }
-            if group.state() == quorate_proto::v1::GroupState::GroupStable {
+            if group.state() == quorate_proto::v1::GroupState::Stable {
                 let load = |id: &MemberId| after.iter().flatten().filter(|owner| owner.member == *id).count();
                 let loads: BTreeSet<usize> = group.members.keys().map(load).collect();
                 prop_assert!(loads.last().unwrap() - loads.first().unwrap() <= 1);

@@ -174,8 +174,8 @@ impl OffsetsWriter {
         ctx: &mut Context<'_>,
     ) {
         for waiters in self.proposed.abandon() {
-            let action = "send the same request to the next leader".to_owned();
-            let unknown = Refusal { action, ..refuse::outcome_unknown(local.assignment(), leader, term) };
+            let mut unknown = refuse::outcome_unknown(local.assignment(), leader, term);
+            unknown.action = "send the same request to the next leader".to_owned();
             refuse_all(waiters.iter().map(|waiter| waiter.ticket), &unknown, ctx);
         }
         self.refuse_queued(&local.stepped_down_refusal(leader, ctx), ctx);

@@ -61,9 +61,14 @@ impl OffsetsError {
             Self::OutOfRange(..) => (Reason::OffsetOutOfRange, "use an offset within the log"),
             Self::Limit(..) => (Reason::LimitExceeded, "send less, or settle older records first"),
             Self::Invalid(_) => (Reason::InvalidArgument, "correct the request"),
-            Self::Name(bad) => return Refusal { subject, ..bad.into() },
+            Self::Name(bad) => {
+                let mut refusal = Refusal::from(bad);
+                refusal.subject = subject;
+                return refusal;
+            }
         };
-        let refusal = Refusal::new(reason, self.to_string(), subject, action);
-        Refusal { retry_after: (reason == Reason::Busy).then_some(RETRY_DELAY), ..refusal }
+        let mut refusal = Refusal::new(reason, self.to_string(), subject, action);
+        refusal.retry_after = (reason == Reason::Busy).then_some(RETRY_DELAY);
+        refusal
     }
 }

@@ -44,7 +44,7 @@ impl Event {
     }
 
     fn is_mergeable(&self) -> bool {
-        matches!(self.kind, TraceEventKind::TraceDelivered | TraceEventKind::TraceAcked)
+        matches!(self.kind, TraceEventKind::Delivered | TraceEventKind::Acked)
     }
 }
 

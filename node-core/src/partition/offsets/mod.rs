@@ -146,7 +146,7 @@ impl OffsetStore {
             return Err(OffsetsError::OutOfRange(offset, log));
         }
         if self.groups.get_mut(&name).ok_or(OffsetsError::NoOffset)?.requeue(offset)? {
-            let event = Event::new(v1::TraceEventKind::TraceRequeued, offset..offset.next());
+            let event = Event::new(v1::TraceEventKind::Requeued, offset..offset.next());
             self.history.record(&name, principal, event, log.time);
         }
         Ok(())
@@ -157,7 +157,7 @@ impl OffsetStore {
             return;
         }
         let group = self.groups.entry(directive.group.clone()).or_default();
-        let event = group.progress().move_event(v1::TraceEventKind::TraceReset, directive.offset);
+        let event = group.progress().move_event(v1::TraceEventKind::Reset, directive.offset);
         if directive.deleted {
             self.groups.remove(&directive.group);
         } else {
@@ -240,7 +240,7 @@ impl OffsetStore {
         }
         let group_trace = |(group, events): (String, _)| {
             let state = self.groups.get(group.as_str()).map(|known| known.progress().state_of(offset));
-            v1::GroupTrace { group, state: state.unwrap_or(v1::RecordState::RecordNoOffset).into(), events }
+            v1::GroupTrace { group, state: state.unwrap_or(v1::RecordState::NoOffset).into(), events }
         };
         v1::TraceResponse {
             publication: None,

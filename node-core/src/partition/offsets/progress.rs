@@ -56,7 +56,7 @@ impl Progress {
             if !(log.low..=log.high).contains(&to) {
                 return Err(OffsetsError::OutOfRange(to, log));
             }
-            events.push(self.move_event(TraceEventKind::TraceSeek, Some(to)));
+            events.push(self.move_event(TraceEventKind::Seek, Some(to)));
             *self = Self::at(Some(to));
         }
         let has_records = !(commit.delivered.is_empty() && commit.nacks.is_empty() && commit.acks.is_empty());
@@ -106,7 +106,7 @@ impl Progress {
             }
         }
         raised.ranges().for_each(|piece| self.attempts.insert(piece, attempt));
-        events.push(Event { attempt, ..Event::of(TraceEventKind::TraceDelivered, raised) });
+        events.push(Event { attempt, ..Event::of(TraceEventKind::Delivered, raised) });
         steps
     }
 
@@ -137,7 +137,7 @@ impl Progress {
             retry.failures.remove(0);
         }
         let (attempt, reason) = (nack.attempt, nack.reason.clone());
-        events.push(Event { attempt, reason: reason.clone(), ..Event::new(TraceEventKind::TraceNacked, range) });
+        events.push(Event { attempt, reason: reason.clone(), ..Event::new(TraceEventKind::Nacked, range) });
         retry.failures.push(v1::Failure { attempt, member: member.to_owned(), reason, at_us: log.time.0 });
         Ok(())
     }
@@ -153,11 +153,11 @@ impl Progress {
     /// Forgets the deliveries and failures of records that have just been acknowledged.
     fn settle(&mut self, range: Range<Offset>, events: &mut Vec<Event>) {
         self.attempts.remove(range.clone());
-        let mut acked = Event::new(TraceEventKind::TraceAcked, range.clone());
+        let mut acked = Event::new(TraceEventKind::Acked, range.clone());
         for offset in self.retries.range(range).map(|(offset, _)| *offset).collect::<Vec<_>>() {
             if self.retries.remove(&offset).is_some_and(|retry| retry.dead_letter_id != 0) {
                 acked.offsets.remove_range(offset..offset.next());
-                events.push(Event::new(TraceEventKind::TraceDeadLettered, offset..offset.next()));
+                events.push(Event::new(TraceEventKind::DeadLettered, offset..offset.next()));
             }
         }
         events.push(acked);
@@ -245,15 +245,15 @@ impl Progress {
 
     pub(super) fn state_of(&self, offset: Offset) -> RecordState {
         if self.offset.is_none() {
-            RecordState::RecordNoOffset
+            RecordState::NoOffset
         } else if !self.needs_delivery(offset) {
-            RecordState::RecordDone
+            RecordState::Done
         } else if self.retries.contains_key(&offset) {
-            RecordState::RecordRetrying
+            RecordState::Retrying
         } else if self.attempts.contains_key(&offset) {
-            RecordState::RecordInFlight
+            RecordState::InFlight
         } else {
-            RecordState::RecordWaiting
+            RecordState::Waiting
         }
     }
 

@@ -193,8 +193,8 @@ fn the_next_owner_inherits_attempts_and_failures() {
     assert_eq!(counts, [(0, 1, 1), (1, 2, 2), (3, 4, 1)]);
     assert_eq!((progress.retries[0].not_before_us, &*progress.retries[0].failures[0].member), (3_000_000, "a"));
     let states = [0, 1, 2, 4].map(|offset| f.trace(offset).state());
-    use RecordState::{RecordDone, RecordInFlight, RecordRetrying, RecordWaiting};
-    assert_eq!(states, [RecordInFlight, RecordRetrying, RecordDone, RecordWaiting]);
+    use RecordState::{Done, InFlight, Retrying, Waiting};
+    assert_eq!(states, [InFlight, Retrying, Done, Waiting]);
 }
 
 #[test]
@@ -221,9 +221,9 @@ fn a_dead_letter_keeps_its_id_and_can_be_requeued_once_acknowledged() {
     assert_eq!(f.store.lowest_needed(&[GroupDirective::new(name())]), Some(Offset::ZERO));
     f.commit(CommitRequest { requeued_acks: vec![0], ..commit(5) }).unwrap();
     assert_eq!(f.progress(), v1::Progress { offset: Some(4), ..Default::default() });
-    use TraceEventKind::{TraceAcked, TraceDeadLettered, TraceDelivered, TraceNacked, TraceRequeued};
+    use TraceEventKind::{Acked, DeadLettered, Delivered, Nacked, Requeued};
     let kinds: Vec<_> = f.events(0).into_iter().map(|(kind, ..)| kind).collect();
-    assert_eq!(kinds, [TraceDelivered, TraceNacked, TraceDeadLettered, TraceRequeued, TraceDelivered, TraceAcked]);
+    assert_eq!(kinds, [Delivered, Nacked, DeadLettered, Requeued, Delivered, Acked]);
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn a_reset_fences_the_owner_and_precedes_later_claims() {
         f.direct(&outdated);
     }
     assert_eq!(f.progress().offset, Some(30));
-    let moved = f.trace(25).events.into_iter().find(|event| event.kind() == TraceEventKind::TraceReset).unwrap();
+    let moved = f.trace(25).events.into_iter().find(|event| event.kind() == TraceEventKind::Reset).unwrap();
     assert_eq!((moved.from_offset, moved.to_offset, &*moved.actor), (Some(50), Some(20), "operator"));
     assert_eq!(f.events(5).len(), 1, "the reset did not cross offset 5");
 }
@@ -311,8 +311,8 @@ fn the_history_names_each_member_and_ignores_repeated_reports() {
     f.log.time = LogTime(1_400_000);
     f.commit(delivered(6, 0, 10, 2)).unwrap();
     f.commit(acks(6, [(0, 10)])).unwrap();
-    use TraceEventKind::{TraceAcked, TraceDelivered};
-    let expected = [(TraceDelivered, "a".into(), 1), (TraceDelivered, "b".into(), 2), (TraceAcked, "b".into(), 0)];
+    use TraceEventKind::{Acked, Delivered};
+    let expected = [(Delivered, "a".into(), 1), (Delivered, "b".into(), 2), (Acked, "b".into(), 0)];
     assert_eq!(f.events(3), expected);
     assert_eq!(f.events(0).len(), 2, "offset 0 was acknowledged before the second delivery");
     let acked = |offset| f.trace(offset).events.pop().map(|acked| (acked.earliest_us, acked.latest_us));
@@ -335,7 +335,7 @@ fn the_history_is_bounded_and_says_what_it_covers() {
         let is_covered = (second as i64 + 2) * 1_000_000 > since(&f);
         assert_eq!(f.events(second).len(), usize::from(is_covered), "{second}");
     }
-    assert_eq!(f.trace(0).state(), RecordState::RecordDone);
+    assert_eq!(f.trace(0).state(), RecordState::Done);
     f.apply(Kind::HistoryBytes(0)).unwrap();
     f.commit(acks(5, [(100, 101)])).unwrap();
     assert_eq!((f.events(99).len(), f.events(100).len(), since(&f)), (0, 0, f.log.time.0));

@@ -65,7 +65,7 @@ impl Auditor {
         self.refilled_at = refilled_at;
         Some(AuditRecord {
             at_us: at.0,
-            result: why.reason.as_str_name().to_owned(),
+            result: why.reason.as_str().to_owned(),
             effect: why.message.clone(),
             suppressed: std::mem::take(&mut self.suppressed),
             ..call

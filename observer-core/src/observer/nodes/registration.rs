@@ -40,7 +40,7 @@ impl Registrar {
         if hello.cluster != ctx.cfg.cluster {
             // Not fatal: one misconfigured observer would otherwise stop every node.
             let (name, cluster) = (&ctx.cfg.me.name, ctx.cfg.cluster);
-            let what = Reason::ClusterMismatch.as_str_name();
+            let what = Reason::ClusterMismatch.as_str();
             let reason = format!(
                 "{what}: observer {name} belongs to cluster {cluster}; correct \
                  `cluster_id` on that observer or on this node"
@@ -93,7 +93,7 @@ impl Registrar {
             let (address, is_copy, now) = (running.peer_address.clone(), running.disk == hello.disk, ctx.now);
             ctx.view_mut().record_duplicate_process(hello.node, &hello.peer_address, now);
             if is_copy {
-                let (what, node) = (Reason::RefusedUnsafe.as_str_name(), hello.node);
+                let (what, node) = (Reason::RefusedUnsafe.as_str(), hello.node);
                 return Err(Rejection::retryable(format!(
                     "{what}: {node} is running at {address}, and this data directory is a copy \
                      of its data directory; stop one of the two processes"
@@ -122,7 +122,7 @@ impl Registrar {
             return Err(Rejection::of_registration(ctx, hello, &refusal));
         }
         if let Some(other) = name_owner(&inputs, hello).filter(|_| ctx.is_leading()) {
-            let (what, name) = (Reason::InvalidArgument.as_str_name(), &hello.name);
+            let (what, name) = (Reason::InvalidArgument.as_str(), &hello.name);
             let reason = format!("{what}: {other} is already named {name}; give {} a unique `name`", hello.node);
             return Err(Rejection::retryable(reason));
         }
@@ -137,7 +137,7 @@ impl Registrar {
         hello: &Hello,
     ) -> Result<(), Rejection> {
         let (view, now, lease) = (inputs.view, inputs.now, inputs.timing.lease);
-        let what = Reason::RefusedUnsafe.as_str_name();
+        let what = Reason::RefusedUnsafe.as_str();
         let last_incarnation = view.node(hello.node).map(|view| view.incarnation);
         let silence = view.silent_for(hello.node, now);
         // The claim starts again if it was interrupted, or if the old process is about to stop.

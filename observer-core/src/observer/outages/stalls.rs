@@ -8,7 +8,7 @@ use quorate_consensus::directory::Directory;
 use quorate_proto::control::{Heartbeat, Stall};
 use quorate_proto::ids::{Incarnation, NodeId, RaftGroupId, Term};
 use quorate_proto::time::{BootTime, LogTime};
-use quorate_proto::v1::{Failover, Phase};
+use quorate_proto::v1::{Failover, FailoverPhase, Phase};
 
 /// A shorter stall is not recorded, unless a failover followed it.
 const MIN_DURATION: Duration = Duration::from_secs(1);
@@ -112,8 +112,8 @@ fn record(pending: &EndedStall, directory: &Directory, (time, now): (LogTime, Bo
         new_leader_node: node,
         old_term: term,
         new_term: term,
-        cause: pending.stall.cause.name().to_owned(),
-        phases: vec![Phase { name: "stalled".to_owned(), duration_us }],
+        cause: pending.stall.cause.recorded().into(),
+        phases: vec![Phase { name: FailoverPhase::Stalled.into(), duration_us }],
         at_us,
         withdrawn: true,
         stall: true,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_proto::control::*;
+use quorate_proto::enums::FailoverCause;
 use quorate_proto::ids::*;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Reason;
@@ -51,7 +52,7 @@ fn a_pinned_handoff_moves_the_leader_and_keeps_it_there() {
     let since = cluster.now;
     cluster.run(Duration::from_secs(10));
     assert_eq!(cluster.permits(since), vec![]);
-    cluster.run_until("a record", |w| w.directory().failovers().iter().any(|f| f.cause == "handoff"));
+    cluster.run_until("a record", |w| w.directory().failovers().iter().any(|f| f.cause() == FailoverCause::Handoff));
 }
 
 #[test]
@@ -271,7 +272,7 @@ fn an_aborted_handoff_is_recorded_as_withdrawn() {
     assert!(cluster.admin[&ticket].is_err());
     cluster.run_until("a record", |w| !w.directory().failovers().is_empty());
     let record = cluster.directory().failovers()[0].clone();
-    assert_eq!((record.cause.as_str(), record.withdrawn, record.new_leader_node), ("handoff", true, old.get()));
+    assert_eq!((record.cause().as_str(), record.withdrawn, record.new_leader_node), ("handoff", true, old.get()));
 }
 
 #[test]

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use quorate_consensus::envelope::Envelope;
 use quorate_proto::control::*;
+use quorate_proto::enums::FailoverCause;
 use quorate_proto::ids::*;
 use quorate_proto::v1::Reason;
 
@@ -125,7 +126,7 @@ fn a_killed_leader_is_replaced_at_once_and_the_phases_add_up() {
     cluster.run_until("a record", |w| !w.directory().failovers().is_empty());
     let record = cluster.directory().failovers()[0].clone();
     assert_eq!((record.old_leader_node, record.new_leader_node), (old.get(), new.get()));
-    assert_eq!(record.cause, "exit_notice");
+    assert_eq!(record.cause(), FailoverCause::ExitNotice);
     let sum: u64 = record.phases.iter().map(|p| p.duration_us).sum();
     assert_eq!(sum, 30_000, "10 ms to the notice, 20 ms to the first acknowledgement: {:?}", record.phases);
 }
@@ -152,7 +153,7 @@ fn the_next_observer_leader_records_a_failover_that_its_predecessor_missed() {
     cluster.run_until("a record", |w| !w.directory().failovers().is_empty());
     let record = cluster.directory().failovers()[0].clone();
     assert_eq!((record.old_leader_node, record.new_leader_node), (old.get(), new.get()));
-    assert_eq!(record.cause, "exit_notice");
+    assert_eq!(record.cause(), FailoverCause::ExitNotice);
     cluster.cut_links.clear();
     cluster.run(Duration::from_secs(15));
     assert_eq!(cluster.directory().failovers().len(), 1, "and only once");
@@ -314,9 +315,10 @@ fn a_disk_failover_is_measured_from_the_stalled_flush() {
         old,
         SessionUp::Release { group: group(), replica, term, for_fence: false, flush_stall: stalled_for },
     );
-    cluster.run_until("a record", |w| w.directory().failovers().iter().any(|f| f.cause == "disk"));
-    let record = cluster.directory().failovers().iter().find(|f| f.cause == "disk").expect("just seen").clone();
-    let suspected = record.phases.iter().find(|phase| phase.name == "suspected").expect("the first phase");
+    cluster.run_until("a record", |w| w.directory().failovers().iter().any(|f| f.cause() == FailoverCause::Disk));
+    let record =
+        cluster.directory().failovers().iter().find(|f| f.cause() == FailoverCause::Disk).expect("just seen").clone();
+    let suspected = record.phases.iter().find(|phase| phase.name().as_str() == "suspected").expect("the first phase");
     assert!((1_040_000..1_200_000).contains(&suspected.duration_us), "{record:?}");
 }
 

@@ -28,16 +28,16 @@ fn applies_to(policy: &AccessPolicy, rule: &AclRule, principal: &Principal) -> b
 }
 
 pub(super) fn who_am_i(policy: &AccessPolicy, caller: &Principal, method: Method) -> v1::WhoAmIResponse {
-    let name = match method {
-        Method::Anonymous => "none",
-        Method::Certificate => "certificate",
-        Method::Password => "password",
-        Method::Jwt => "jwt",
-        Method::DataNode | Method::Forwarded => "forwarded",
+    let reported = match method {
+        Method::Anonymous => v1::AuthMethod::None,
+        Method::Certificate => v1::AuthMethod::Certificate,
+        Method::Password => v1::AuthMethod::Password,
+        Method::Jwt => v1::AuthMethod::Jwt,
+        Method::DataNode | Method::Forwarded => v1::AuthMethod::Forwarded,
     };
     v1::WhoAmIResponse {
         principal: caller.to_string(),
-        method: name.to_owned(),
+        method: reported.into(),
         roles: role_names(policy, caller),
         rules: policy.rules_for(caller).map(Into::into).collect(),
         unrestricted: method == Method::Anonymous || caller.is_recovery(),

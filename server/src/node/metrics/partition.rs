@@ -115,7 +115,7 @@ impl PartitionMetrics {
             }
             Err(refusal) => {
                 let mut labels = self.labels.clone();
-                labels.push(Label::new("reason", refusal.reason.as_str_name()));
+                labels.push(Label::new("reason", refusal.reason.as_str()));
                 counter!("quorate_publish_refused_total", labels.iter()).increment(1);
             }
         }

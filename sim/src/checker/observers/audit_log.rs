@@ -28,7 +28,7 @@ impl AuditChains {
     /// A chain is broken, or a record differs from the one that was seen under its ID before.
     pub fn at(&mut self, now: Instant, observer: NodeId, directory: &Directory) -> Result<(), Violation> {
         for name in AuditChain::ALL {
-            let violation = |what| Violation::new(NAME, now, format!("{observer}, {} chain: {what}", name.name()));
+            let violation = |what| Violation::new(NAME, now, format!("{observer}, {} chain: {what}", name.as_str()));
             let chain = directory.audit().chain(name);
             // The checker of the directories compares the rest of a chain whose head is known.
             let is_known =

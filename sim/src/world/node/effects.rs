@@ -252,7 +252,7 @@ impl World {
     fn on_publish_response(&mut self, id: NodeId, ticket: Ticket, result: Result<Receipt, Refusal>) {
         match &result {
             Ok(receipt) => self.check_majority(id, ticket, receipt),
-            Err(refusal) => self.coverage.count(format!("refused {}", refusal.reason.as_str_name())),
+            Err(refusal) => self.coverage.count(format!("refused {}", refusal.reason.as_str())),
         }
         self.send_publish_response(id, ticket, result);
     }

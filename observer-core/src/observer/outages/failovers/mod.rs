@@ -21,7 +21,7 @@ use quorate_consensus::directory::{Directory, Lease};
 use quorate_proto::control::{FailoverTimings, Permit, PermitKind};
 use quorate_proto::ids::{DirectoryVersion, Incarnation, NodeId, PermitEpoch, RaftGroupId};
 use quorate_proto::time::{BootTime, LogTime};
-use quorate_proto::v1::{Failover, Phase};
+use quorate_proto::v1::{Failover, FailoverCause, FailoverPhase, OldProcess, Phase};
 
 use super::stalls::Stalls;
 use crate::arbiter::{Cause, ClusterView, DecisionInputs, Leader, Suspicion};
@@ -276,19 +276,19 @@ pub struct RecordBuilder<'a> {
 }
 
 impl RecordBuilder<'_> {
-    /// The state of the old leader's process: `dead`, `silent`, `alive`, or empty if unknown.
-    fn old_process(&self, progress: &FailoverProgress) -> &'static str {
-        let Some((id, incarnation)) = progress.old_process else { return "" };
-        let Some(node) = self.directory.node(id) else { return "" };
+    /// The state of the old leader's process.
+    fn old_process(&self, progress: &FailoverProgress) -> OldProcess {
+        let Some((id, incarnation)) = progress.old_process else { return OldProcess::Unknown };
+        let Some(node) = self.directory.node(id) else { return OldProcess::Unknown };
         if node.dead_incarnation >= incarnation || node.incarnation() > incarnation {
-            return "dead";
+            return OldProcess::Dead;
         }
         let view = self.view.node(id).filter(|view| view.incarnation == incarnation);
         let responded = view.is_some_and(|view| view.last_contact >= progress.suspicion.detected_at);
         if responded && !self.view.is_suspect(id, self.now) {
-            "alive"
+            OldProcess::Alive
         } else {
-            "silent"
+            OldProcess::Silent
         }
     }
 
@@ -298,7 +298,7 @@ impl RecordBuilder<'_> {
         group: RaftGroupId,
         progress: &FailoverProgress,
         since: BootTime,
-        points: &[(&str, BootTime)],
+        points: &[(FailoverPhase, BootTime)],
     ) -> Option<Failover> {
         let partition = self.directory.partition(group)?;
         let suspicion = progress.suspicion;
@@ -307,7 +307,7 @@ impl RecordBuilder<'_> {
             let duration = at.since(last);
             last = last.max(*at);
             let duration_us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-            Phase { name: (*name).to_owned(), duration_us }
+            Phase { name: (*name).into(), duration_us }
         });
         let phases = phases.collect();
         let ago = i64::try_from(self.now.since(since).as_micros()).unwrap_or(i64::MAX);
@@ -317,10 +317,10 @@ impl RecordBuilder<'_> {
             raft_group_id: group.get(),
             old_leader_node: suspicion.old_leader.map_or(0, |l| l.node.get()),
             old_term: suspicion.old_leader.map_or(0, |l| l.term.get()),
-            cause: suspicion.cause.to_string(),
+            cause: FailoverCause::from(suspicion.cause).into(),
             phases,
             at_us: self.time.0.saturating_sub(ago),
-            old_process: self.old_process(progress).to_owned(),
+            old_process: self.old_process(progress).into(),
             by_operator: progress.break_glass,
             ..Failover::default()
         })
@@ -329,7 +329,11 @@ impl RecordBuilder<'_> {
     fn withdrawn(&self, group: RaftGroupId, progress: &FailoverProgress) -> Option<Failover> {
         let (suspicion, permit) = (progress.suspicion, progress.permits.first()?.1);
         let continued = progress.withdrawn?;
-        let points = [("suspected", suspicion.detected_at), ("permit", permit), ("withdrawn", continued)];
+        let points = [
+            (FailoverPhase::Suspected, suspicion.detected_at),
+            (FailoverPhase::Permit, permit),
+            (FailoverPhase::Withdrawn, continued),
+        ];
         let draft = self.base_record(group, progress, suspicion.last_healthy, &points)?;
         let (node, term) = (draft.old_leader_node, draft.old_term);
         Some(Failover { new_leader_node: node, new_term: term, withdrawn: true, ..draft })
@@ -363,7 +367,7 @@ fn max_undetected_stall(cause: Cause) -> Option<Duration> {
 }
 
 /// When the old leader last served, and the ends of the phases since.
-fn phase_boundaries(progress: &FailoverProgress, winner: Winner) -> (BootTime, [(&'static str, BootTime); 8]) {
+fn phase_boundaries(progress: &FailoverProgress, winner: Winner) -> (BootTime, [(FailoverPhase, BootTime); 8]) {
     let suspicion = progress.suspicion;
     let permit =
         progress.permits.iter().find(|(epoch, _)| *epoch == winner.lease.epoch).map_or(suspicion.detected_at, |p| p.1);
@@ -379,15 +383,15 @@ fn phase_boundaries(progress: &FailoverProgress, winner: Winner) -> (BootTime, [
     });
     let since = last_record.unwrap_or(suspicion.last_healthy);
     let points = [
-        ("suspected", suspicion.detected_at),
-        ("death_confirmed", progress.death.unwrap_or(suspicion.detected_at)),
-        ("permit", permit),
-        ("elected", permit + timings.elected),
-        ("noop_committed", permit + timings.noop_committed),
-        ("lease", permit + timings.lease),
-        ("first_acknowledgement", permit + timings.first_ack),
+        (FailoverPhase::Suspected, suspicion.detected_at),
+        (FailoverPhase::DeathConfirmed, progress.death.unwrap_or(suspicion.detected_at)),
+        (FailoverPhase::Permit, permit),
+        (FailoverPhase::Elected, permit + timings.elected),
+        (FailoverPhase::NoopCommitted, permit + timings.noop_committed),
+        (FailoverPhase::Lease, permit + timings.lease),
+        (FailoverPhase::FirstAcknowledgement, permit + timings.first_ack),
         // Usually pushed before the first acknowledgement: a phase of zero.
-        ("routes_pushed", progress.routes_pushed.unwrap_or(suspicion.last_healthy)),
+        (FailoverPhase::RoutesPushed, progress.routes_pushed.unwrap_or(suspicion.last_healthy)),
     ];
     (since, points)
 }

@@ -93,7 +93,7 @@ fn a_false_alarm_is_recorded_as_withdrawn_after_its_permit_expires() {
     let records = finished(&mut failovers, &directory, &view, at);
     let [record] = records.as_slice() else { panic!("one record") };
     assert!(record.withdrawn && record.new_term == 3 && record.new_leader_node == node.get(), "{record:?}");
-    assert_eq!(record.old_process, "alive");
+    assert_eq!(record.old_process(), OldProcess::Alive);
     let sum: u64 = record.phases.iter().map(|p| p.duration_us).sum();
     assert_eq!(sum, 1_600_000, "{:?}", record.phases);
     assert!(finished(&mut failovers, &directory, &view, at + RECORD_TIMEOUT).is_empty(), "once");
@@ -152,7 +152,7 @@ fn timings_that_arrive_before_the_lease_are_kept() {
     failovers.on_routes_pushed(DirectoryVersion(9), t + MS(20));
     let records = finished(&mut failovers, &directory, &view(t), t + MS(21));
     let [record] = records.as_slice() else { panic!("one record: {records:?}") };
-    let named = |name: &str| record.phases.iter().find(|p| p.name == name).map(|p| p.duration_us);
+    let named = |name: &str| record.phases.iter().find(|p| p.name().as_str() == name).map(|p| p.duration_us);
     assert_eq!((named("elected"), named("first_acknowledgement")), (Some(6_000), Some(3_000)), "{:?}", record.phases);
 }
 

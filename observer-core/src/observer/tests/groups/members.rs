@@ -44,13 +44,13 @@ fn a_partition_moves_only_after_its_release() {
     first.send(&mut cluster, MemberHeartbeat { group_epoch, held: before.grants.clone(), ..Default::default() });
     assert_eq!(second.grants(&cluster), []);
     let group = cluster.describe_group().unwrap();
-    assert_eq!((group.state(), &group.members[0].revoking[..]), (v1::GroupState::GroupRebalancing, &[2, 3][..]));
+    assert_eq!((group.state(), &group.members[0].revoking[..]), (v1::GroupState::Rebalancing, &[2, 3][..]));
     first.send(&mut cluster, MemberHeartbeat { group_epoch, held: before.grants[..3].to_vec(), ..Default::default() });
     assert_eq!(second.partitions(&cluster), [3]);
     first.confirm(&mut cluster);
     assert_eq!(second.partitions(&cluster), [2, 3]);
     assert!(second.grants(&cluster).iter().all(|grant| grant.epoch > before.grants[0].epoch));
-    assert_eq!(cluster.describe_group().unwrap().state(), v1::GroupState::GroupStable);
+    assert_eq!(cluster.describe_group().unwrap().state(), v1::GroupState::Stable);
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn deleting_a_topic_ends_its_members() {
     assert_eq!([first.error(&cluster), second.error(&cluster)], [Some(Reason::UnknownTopic); 2]);
     assert_eq!(events(&cluster)[0], ("m1", GroupEventKind::Removed(RemovalCause::TopicDeleted)));
     let group = cluster.describe_group().unwrap();
-    assert_eq!((group.state(), group.topics), (v1::GroupState::GroupEmpty, vec![]));
+    assert_eq!((group.state(), group.topics), (v1::GroupState::Empty, vec![]));
 }
 
 #[test]

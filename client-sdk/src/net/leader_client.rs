@@ -12,16 +12,16 @@ use quorate_proto::v1::log_client::LogClient;
 use tokio::sync::watch;
 use tonic::{Response, Status};
 
-use super::route_watch::RouteState;
 use crate::core::backoff::Jitter;
 use crate::core::leader_tracker::{denies_access, LeaderTracker, RetryClass};
 use crate::core::routes::TopicRoutes;
-use crate::net::admin::topic_wait::Missing;
+use crate::core::start_at::StartAt;
 use crate::net::context::ClientContext;
+use crate::net::routing::route_watch::RouteState;
 use crate::net::security::Channel;
+use crate::net::status;
+use crate::net::topic_wait::Missing;
 use crate::net::transport::channels::{log, Channels, Purpose};
-use crate::net::transport::status;
-use crate::net::StartAt;
 
 pub(crate) struct LeaderClient {
     context: Arc<ClientContext>,
@@ -311,7 +311,9 @@ impl LeaderClient {
     fn timeout_refusal(&self, timeout: Duration) -> Refusal {
         match &self.last_error {
             Some(last) => {
-                Refusal { message: format!("no response within {timeout:?}; last: {}", last.message), ..last.clone() }
+                let mut refusal = last.clone();
+                refusal.message = format!("no response within {timeout:?}; last: {}", last.message);
+                refusal
             }
             None => Refusal::new(
                 Reason::NoLeader,

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use quorate_proto::ids::TopicId;
 use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::v1;
+use quorate_proto::v1::directory_client::DirectoryClient;
 
-use super::cluster::Admin;
 use crate::core::leader_tracker::denies_access;
 use crate::core::routes::TopicRoutes;
 use crate::net::context::{full_name, ClientContext};
+use crate::net::observer_client::{rpc, ObserverClient};
 
 /// How long to wait for the routes of an unknown topic, which may have just been created.
 const TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,10 +42,15 @@ impl ClientContext {
         let mut routes = self.routes.clone();
         let known = routes.wait_for(|state| state.table.topic(&name).is_some());
         let known = async { known.await.ok()?.table.topic(&name).cloned() };
-        let admin = Admin::new(Arc::clone(self)).timeout(timeout.min(TOPIC_TIMEOUT));
+        let observers = ObserverClient { context: self, timeout: timeout.min(TOPIC_TIMEOUT) };
+        let request = v1::DescribeTopicRequest { topic: name.clone() };
         let denied = async {
             tokio::time::sleep(ROUTES_DELAY).await;
-            admin.leader_denies_topic(&name).await
+            // Only the observer leader counts, because the others may lag.
+            let leader = self.table().observer_leader.clone();
+            let denies = |why: Refusal| why.reason == Reason::UnknownTopic || denies_access(&why);
+            let describe = observers.attempt(&leader, request.clone(), rpc!(DirectoryClient::describe_topic));
+            !leader.is_empty() && describe.await.is_err_and(denies)
         };
         tokio::select! {
             biased;
@@ -52,7 +59,7 @@ impl ClientContext {
             () = tokio::time::sleep(timeout.min(TOPIC_TIMEOUT)) => {}
         }
         // Ask the observers, to distinguish a lost directory and a missing right from a topic that does not exist.
-        let described = admin.describe_topic(&name).await;
+        let described = observers.call(request, rpc!(DirectoryClient::describe_topic)).await;
         let unknown = Refusal::new(
             Reason::UnknownTopic,
             "the directory has no such topic",
@@ -71,9 +78,14 @@ impl ClientContext {
         if !self.channels.security.is_tls() {
             return Missing::Deleted;
         }
-        match Admin::new(self).timeout(TOPIC_TIMEOUT).describe_topic(&topic.name).await {
+        let observers = ObserverClient { context: &self, timeout: TOPIC_TIMEOUT };
+        let request = v1::DescribeTopicRequest { topic: topic.name.to_string() };
+        match observers.call(request, rpc!(DirectoryClient::describe_topic)).await {
             Ok(found) if TopicId::from_slice(&found.topic_id) == Some(topic.id) => Missing::Temporarily,
-            Err(refusal) if denies_access(&refusal) => Missing::Denied(Refusal { maybe_applied: false, ..refusal }),
+            Err(mut refusal) if denies_access(&refusal) => {
+                refusal.maybe_applied = false;
+                Missing::Denied(refusal)
+            }
             _ => Missing::Deleted,
         }
     }
