@@ -33,3 +33,15 @@ impl From<quorate_bucket::BucketError> for Error {
         Self(error.to_string())
     }
 }
+
+impl From<quorate_ops::verify::VerifyError> for Error {
+    fn from(error: quorate_ops::verify::VerifyError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+impl From<quorate_client::ProfileError> for Error {
+    fn from(error: quorate_client::ProfileError) -> Self {
+        Self(error.to_string())
+    }
+}

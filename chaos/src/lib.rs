@@ -11,7 +11,6 @@
 //! The commands that are built from them:
 //! - [`mod@bench`]: `quorate bench`.
 //! - [`drill`]: `quorate chaos`: plans, the weekly job, and signed reports.
-//! - [`mod@verify`]: `quorate verify`: compares the replicas' data on disk.
 
 pub mod audit;
 pub mod bench;
@@ -19,10 +18,9 @@ pub mod cluster;
 pub mod drill;
 mod error;
 pub mod group;
-mod html;
+pub mod html;
 pub mod kafka;
 pub mod measure;
-pub mod verify;
 pub mod workload;
 
 pub use error::Error;

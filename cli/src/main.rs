@@ -15,7 +15,7 @@ use clap::Parser;
 
 use commands::Cli;
 use support::error::{self, print_stderr, Exit};
-use support::output::{self, Output};
+use support::output;
 
 /// A node allocates for every message. With 1 000 idle partitions, the system allocator took 10 % of its CPU time.
 #[global_allocator]
@@ -24,11 +24,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     // This comes first: a panic in any thread of a node must abort the whole process (protocol B3).
     quorate_host::wal::install_abort_hook();
-    quorate_chaos::cluster::parent_pipe::watch();
+    quorate_ops::parent_pipe::watch();
     disable_huge_pages();
     let code = match Cli::try_parse() {
         Ok(cli) => {
-            let output = Output::new(&cli.global);
+            let output = cli.global.printer();
             commands::run(cli, &output).unwrap_or_else(|error| error.report(&output))
         }
         Err(error) => error::report_clap_error(&error),

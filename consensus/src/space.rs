@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use quorate_proto::control::DiskSpace;
 use quorate_proto::time::BootTime;
+use serde::{Deserialize, Serialize};
 
 /// A level is left only when free space exceeds its threshold by a quarter.
 const HYSTERESIS: u64 = 4;
@@ -22,7 +23,8 @@ const BALLAST_INODES: u64 = 16;
 pub const FULL_DISK_GRACE: Duration = Duration::from_secs(1);
 
 /// Thresholds of free space. Zero disables a threshold.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct DiskThresholds {
     /// Below this, publishes are refused and leaders are moved away.
     pub soft_bytes: u64,
@@ -61,9 +63,9 @@ impl DiskThresholds {
                 violations.push(format!("{} ({}) must be more than {} ({})", a.0, a.1, b.0, b.1));
             }
         };
-        require_more(("disk_soft_bytes", self.soft_bytes), ("disk_hard_bytes", self.hard_bytes));
-        require_more(("disk_soft_inodes", self.soft_inodes), ("disk_hard_inodes", self.hard_inodes));
-        require_more(("disk_hard_bytes", self.hard_bytes), ("disk_ballast_bytes", self.ballast_bytes));
+        require_more(("disk.soft_bytes", self.soft_bytes), ("disk.hard_bytes", self.hard_bytes));
+        require_more(("disk.soft_inodes", self.soft_inodes), ("disk.hard_inodes", self.hard_inodes));
+        require_more(("disk.hard_bytes", self.hard_bytes), ("disk.ballast_bytes", self.ballast_bytes));
         if violations.is_empty() {
             Ok(())
         } else {
@@ -248,9 +250,9 @@ mod tests {
         let violations =
             DiskThresholds { hard_bytes: 400, hard_inodes: 41, ..THRESHOLDS }.validate().expect_err("refused");
         assert!(
-            violations[0].contains("disk_soft_bytes (400) must be more than disk_hard_bytes (400)"),
+            violations[0].contains("disk.soft_bytes (400) must be more than disk.hard_bytes (400)"),
             "{violations:?}"
         );
-        assert!(violations[1].contains("disk_soft_inodes"), "{violations:?}");
+        assert!(violations[1].contains("disk.soft_inodes"), "{violations:?}");
     }
 }

@@ -4,7 +4,8 @@
 //! in, so it has no rights of its own, and the ACLs and the audit log apply as they do to the CLI.
 //!
 //! - `http/`: the listener, the checks on every request, and the `Visit` that a page receives.
-//! - `auth/`: the login, sessions, and the throttle on failed logins.
+//! - `auth/`: the login, and sessions.
+//! - `visit.rs`, `params.rs`: a request with its session, and its parameters.
 //! - `pages/`: one file for each page, with its actions.
 //! - `view/`: the layout, widgets and charts.
 //! - `traffic.rs`: samples of throughput and latency.
@@ -14,26 +15,31 @@
 mod auth;
 mod http;
 mod pages;
+mod params;
 mod traffic;
 mod view;
+mod visit;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_client::{Client, ClusterId, ConnectError, NodeId, SecurityConfig, TlsConnector, TlsError};
-use quorate_host::listen::{self, ListenError, Purpose};
+use quorate_host::net::accept::{self, ListenError, Purpose};
+use quorate_host::security::throttle::Throttle;
 use quorate_host::tls::NodeTls;
 
-use auth::{LoginThrottle, Sessions};
+use auth::Sessions;
 use traffic::Traffic;
 
 /// How long a new session waits for an observer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Threads for reading drill reports and for DNS.
 const BLOCKING_THREADS: usize = 4;
+/// An address may fail 4 times in a row, which is below the observers' limit for one user, and then once in 15 s.
+const LOGIN_FAILURES: (u32, Duration) = (4, Duration::from_secs(15));
 
 /// What the console needs from the observer that serves it.
 pub struct ConsoleConfig {
@@ -74,7 +80,9 @@ struct Console {
     /// It has no client certificate: the observer's own identity must never stand in for a user's.
     connector: Option<TlsConnector>,
     sessions: Sessions,
-    throttle: LoginThrottle,
+    /// Failed logins by the browser's address. The observers limit them too, but they see only the console's address,
+    /// so one guesser would otherwise use up the allowance of every user of the console.
+    failed_logins: Mutex<Throttle<IpAddr>>,
     traffic: Traffic,
 }
 
@@ -103,10 +111,12 @@ pub fn start(config: ConsoleConfig) -> Result<(), ConsoleError> {
             .max_blocking_threads(BLOCKING_THREADS)
             .build()?;
         let tls = config.tls.as_ref().map(|(tls, _)| tls);
-        let (address, incoming) = runtime.block_on(async { listen::incoming(Purpose::Console, config.listen, tls) })?;
+        let (address, incoming) = runtime.block_on(async { accept::incoming(Purpose::Console, config.listen, tls) })?;
         tracing::info!(%address, "serving the console");
-        let (sessions, throttle, traffic) = Default::default();
-        Ok((runtime, incoming, Console { config, connector, sessions, throttle, traffic }))
+        let sessions = Sessions::default();
+        let failed_logins = Mutex::new(Throttle::new(LOGIN_FAILURES));
+        let traffic = Traffic::default();
+        Ok((runtime, incoming, Console { config, connector, sessions, failed_logins, traffic }))
     };
     std::thread::Builder::new().name("console".to_owned()).spawn(move || match run() {
         Ok((runtime, incoming, console)) => {
@@ -116,8 +126,4 @@ pub fn start(config: ConsoleConfig) -> Result<(), ConsoleError> {
         Err(error) => drop(report.send(Err(error))),
     })?;
     started.recv().map_err(std::io::Error::other)?
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

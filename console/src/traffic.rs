@@ -14,7 +14,7 @@ use quorate_proto::v1::replica_client::ReplicaClient;
 use quorate_proto::v1::MetricsRequest;
 
 use crate::auth::Session;
-use crate::{lock, Console};
+use crate::Console;
 
 /// How much history is kept. Sampling continues for as long after the last view.
 pub const WINDOW: Duration = Duration::from_secs(300);
@@ -59,7 +59,7 @@ impl Traffic {
     /// Returns the samples, oldest first, and keeps the sampler running. The caller must have checked that the user may
     /// describe the cluster.
     pub fn view(console: &Arc<Console>, session: &Arc<Session>) -> Vec<Sample> {
-        let mut state = lock(&console.traffic.0);
+        let mut state = console.traffic.0.lock();
         if state.viewer.replace((Arc::downgrade(session), Instant::now())).is_none() {
             tokio::spawn(run_sampler(Arc::clone(console)));
         }
@@ -68,13 +68,13 @@ impl Traffic {
 
     /// The session to sample with. `None` tells the sampler to stop.
     fn viewer(&self) -> Option<Arc<Session>> {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.viewer.take_if(|(session, at)| at.elapsed() > WINDOW || session.strong_count() == 0);
         state.viewer.as_ref().and_then(|(session, _)| session.upgrade())
     }
 
     fn push(&self, sample: Sample) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.samples.retain(|old| old.at.elapsed() < WINDOW);
         state.samples.push_back(sample);
     }

@@ -32,5 +32,4 @@ pub mod transport;
 pub mod wal;
 pub mod write_back;
 
-pub use net::accept as listen;
 pub use quorate_tls as tls;

@@ -33,7 +33,6 @@ use std::time::Duration;
 
 use futures::stream::{FuturesOrdered, StreamExt};
 use kafka_protocol::ResponseError;
-use parking_lot::{Mutex, MutexGuard};
 use quorate_server::limits::ByteSemaphore;
 use quorate_server::KafkaListener;
 
@@ -53,7 +52,7 @@ const CONCURRENT_PARTS: usize = 32;
 pub fn serve(KafkaListener { mut incoming, broker, config, tls, draining }: KafkaListener) {
     quorate_host::telemetry::describe(metric_help::METRICS);
     let cluster = Cluster::start(&config, tls);
-    let initial_delay = Duration::from_millis(config.kafka_initial_rebalance_delay_ms);
+    let initial_delay = Duration::from_millis(config.kafka.initial_rebalance_delay_ms);
     let coordinator = Coordinator::start(Arc::clone(&cluster), initial_delay, draining);
     let mut closing = broker.closing();
     let large_requests = ByteSemaphore::new(broker.limits().node_request_bytes);
@@ -72,11 +71,6 @@ pub fn serve(KafkaListener { mut incoming, broker, config, tls, draining }: Kafk
             };
         }
     });
-}
-
-/// A panic aborts the process, so a poisoned lock is never seen outside tests.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 /// Processes the parts of a request one after the other.

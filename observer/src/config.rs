@@ -83,16 +83,9 @@ pub struct ObserverConfig {
     pub log_format: LogFormat,
     /// The number of applied log entries between two snapshots of the directory.
     pub snapshot_entries: u64,
-    /// Below this many free bytes, the observer transfers its leadership and refuses new topics (protocol B5).
-    pub disk_soft_bytes: u64,
-    /// Below this many free bytes, the observer reports its disk as full. Permits and leases are still logged.
-    pub disk_hard_bytes: u64,
-    /// Like `disk_soft_bytes`, for inodes. 0 disables the threshold.
-    pub disk_soft_inodes: u64,
-    /// Like `disk_hard_bytes`, for inodes. 0 disables the threshold.
-    pub disk_hard_inodes: u64,
-    /// The size of the ballast file, which is deleted to free space when the disk is full. 0 disables it.
-    pub disk_ballast_bytes: u64,
+    /// Below the soft limit, the observer transfers its leadership and refuses new topics. Below the hard limit, it reports
+    /// its disk as full, but still logs permits and leases (protocol B5).
+    pub disk: DiskThresholds,
     /// The maximum number of clients that watch routes. Further ones are refused with `BUSY`.
     pub max_route_watchers: usize,
     /// Leaders are evened out once they have been uneven for this long. 0 = never.
@@ -111,7 +104,6 @@ pub struct ObserverConfig {
 
 impl Default for ObserverConfig {
     fn default() -> Self {
-        let thresholds = DEFAULT_SPACE_THRESHOLDS;
         Self {
             cluster_id: String::new(),
             node_id: 0,
@@ -131,11 +123,7 @@ impl Default for ObserverConfig {
             log_filter: String::from("info"),
             log_format: LogFormat::Text,
             snapshot_entries: quorate_observer_core::observer::SNAPSHOT_ENTRIES,
-            disk_soft_bytes: thresholds.soft_bytes,
-            disk_hard_bytes: thresholds.hard_bytes,
-            disk_soft_inodes: thresholds.soft_inodes,
-            disk_hard_inodes: thresholds.hard_inodes,
-            disk_ballast_bytes: thresholds.ballast_bytes,
+            disk: DEFAULT_SPACE_THRESHOLDS,
             max_route_watchers: 10_000,
             leader_balance_delay_s: Balancing::default().leader_delay.as_secs(),
             max_concurrent_moves: Balancing::default().max_concurrent_moves,
@@ -198,7 +186,7 @@ impl ObserverConfig {
         if self.deleted_topic_retention_s == 0 {
             errors.push("deleted_topic_retention_s must be at least 1, so that a deletion can be undone".to_owned());
         }
-        if let Err(conflicts) = self.space_thresholds().validate() {
+        if let Err(conflicts) = self.disk.validate() {
             errors.extend(conflicts);
         }
         if let Err(conflicts) = self.timing().validate() {
@@ -254,24 +242,12 @@ impl ObserverConfig {
         ClusterId::from_hex(&self.cluster_id).unwrap_or(ClusterId::NONE)
     }
 
-    /// The thresholds of free disk space (protocol B5).
-    #[must_use]
-    pub fn space_thresholds(&self) -> DiskThresholds {
-        DiskThresholds {
-            soft_bytes: self.disk_soft_bytes,
-            hard_bytes: self.disk_hard_bytes,
-            soft_inodes: self.disk_soft_inodes,
-            hard_inodes: self.disk_hard_inodes,
-            ballast_bytes: self.disk_ballast_bytes,
-        }
-    }
-
     /// The disk whose free space is monitored, if it exists yet.
     ///
     /// # Errors
     /// If the data directory cannot be inspected.
     pub fn disks(&self) -> Result<Disks, ObserverError> {
-        let disks = Disks::new([self.data_dir.clone()], self.space_thresholds());
+        let disks = Disks::new([self.data_dir.clone()], self.disk);
         disks.map_err(|e| ObserverError::io("cannot examine the disk", e))
     }
 

@@ -1,7 +1,7 @@
 //! Errors that prevent an observer from starting or force it to stop.
 
 use quorate_host::data_dir::DataDirError;
-use quorate_host::listen::ListenError;
+use quorate_host::net::accept::ListenError;
 use quorate_host::telemetry::TelemetryError;
 use quorate_host::wal::WalError;
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_host::data_dir::DataDirError;
-use quorate_host::listen::ListenError;
+use quorate_host::net::accept::ListenError;
 use quorate_host::telemetry::TelemetryError;
 use quorate_host::wal::WalError;
 

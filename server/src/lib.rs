@@ -30,6 +30,7 @@ pub mod error;
 pub mod grpc;
 pub mod limits;
 pub mod node;
+mod object_store;
 pub mod read;
 pub mod session;
 pub mod storage;

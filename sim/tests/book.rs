@@ -86,7 +86,14 @@ fn every_cited_rule_is_defined_in_the_protocol_chapter() {
     let chapter = read("docs/internals/protocol.md");
     let headings = chapter.lines().filter_map(|line| line.strip_prefix("### ")?.split_once(':'));
     let defined: BTreeSet<&str> = headings.map(|(rule, _)| rule).collect();
-    let (mut citations, mut undefined) = (0, BTreeSet::new());
+    let in_index = |rule: &&str| {
+        let next = format!("{}{}", &rule[..1], rule[1..].parse::<u32>().expect("a number") + 1);
+        defined.contains(next.as_str()) || chapter.contains(&format!("–{rule} | ["))
+    };
+    let unlisted = defined.iter().copied().filter(|rule| is_numbered(rule, RULE_FAMILIES) && !in_index(rule));
+    assert_none("rules that the chapter's index omits", unlisted.map(str::to_owned).collect());
+    let mut citations = 0;
+    let mut undefined = BTreeSet::new();
     for path in files(&["rs", "proto", "md"]) {
         let (text, is_page) = (read(&path), path.extension().is_some_and(|extension| extension == "md"));
         let prose = text.lines().filter_map(|line| if is_page { Some(line) } else { Some(line.split_once("//")?.1) });

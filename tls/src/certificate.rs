@@ -1,7 +1,6 @@
 //! What a certificate says. Nothing in this file verifies a signature.
 
 use std::net::IpAddr;
-use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::digest::{digest, SHA256};
@@ -12,8 +11,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 
 use crate::identity::SCHEME;
-use crate::pem::Pem;
-use crate::{Identity, IdentityError, Subject, TlsError};
+use crate::{Identity, IdentityError, Subject};
 
 /// A recovery certificate is refused if it is valid for longer. The time by which it is backdated does not count.
 pub const MAX_RECOVERY_VALIDITY: Duration = Duration::from_secs(24 * 3_600);
@@ -43,22 +41,6 @@ pub struct CertificateInfo {
 }
 
 impl CertificateInfo {
-    /// Describes every certificate in a PEM file.
-    ///
-    /// # Errors
-    /// The file is unreadable, has no certificate, or has a malformed one.
-    pub fn read(path: &Path) -> Result<Vec<Self>, TlsError> {
-        Pem::read(path)?.certificates()
-    }
-
-    /// Like [`Self::read`], for the content of a file.
-    ///
-    /// # Errors
-    /// There is no certificate, or a malformed one.
-    pub fn from_pem(pem: &[u8]) -> Result<Vec<Self>, TlsError> {
-        Pem::new("the certificate", pem).certificates()
-    }
-
     pub(crate) fn from_der(der: &CertificateDer<'_>) -> Result<Self, String> {
         let (_, x509) = x509_parser::parse_x509_certificate(der).map_err(|error| error.to_string())?;
         let names = x509.subject_alternative_name().map_err(|error| error.to_string())?;

@@ -23,6 +23,24 @@ pub(crate) struct Pem {
     bytes: Vec<u8>,
 }
 
+impl CertificateInfo {
+    /// Describes every certificate in a PEM file.
+    ///
+    /// # Errors
+    /// The file is unreadable, has no certificate, or has a malformed one.
+    pub fn read(path: &Path) -> Result<Vec<Self>, TlsError> {
+        Pem::read(path)?.certificates()
+    }
+
+    /// Like [`Self::read`], for the content of a file.
+    ///
+    /// # Errors
+    /// There is no certificate, or a malformed one.
+    pub fn from_pem(pem: &[u8]) -> Result<Vec<Self>, TlsError> {
+        Pem::new("the certificate", pem).certificates()
+    }
+}
+
 impl Pem {
     pub fn new(origin: &str, bytes: &[u8]) -> Self {
         Self { origin: origin.to_owned(), bytes: bytes.to_vec() }

@@ -5,7 +5,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::pem::Pem;
 use crate::TlsError;
@@ -33,10 +33,6 @@ impl<T> Clone for Reloading<T> {
     }
 }
 
-fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock()
-}
-
 impl<T: Send + Sync + 'static> Reloading<T> {
     /// A value that never changes.
     pub fn fixed(value: T) -> Self {
@@ -61,12 +57,12 @@ impl<T: Send + Sync + 'static> Reloading<T> {
     }
 
     pub fn current(&self) -> Arc<T> {
-        Arc::clone(&lock(&self.state).value)
+        Arc::clone(&self.state.lock().value)
     }
 
     /// Why the files on disk are not in use, if that has lasted for several seconds.
     pub fn failure(&self) -> Option<TlsError> {
-        lock(&self.state).failure.clone()
+        self.state.lock().failure.clone()
     }
 }
 
@@ -96,7 +92,7 @@ impl<T, B: Fn(&[Pem]) -> Result<T, TlsError>> Poller<T, B> {
         if let (Some(error), POLLS_BEFORE_REPORT) = (&failure, self.failed_polls) {
             tracing::warn!(%error, "cannot reload the TLS files; the previous ones stay in use");
         }
-        lock(&self.state).failure = failure.filter(|_| self.failed_polls >= POLLS_BEFORE_REPORT);
+        self.state.lock().failure = failure.filter(|_| self.failed_polls >= POLLS_BEFORE_REPORT);
     }
 
     /// Files that were refused are tried at every poll, because a certificate may become valid later.
@@ -104,7 +100,7 @@ impl<T, B: Fn(&[Pem]) -> Result<T, TlsError>> Poller<T, B> {
         let files = read(&self.paths)?;
         if files != self.adopted {
             let value = Arc::new((self.build)(&files)?);
-            lock(&self.state).value = value;
+            self.state.lock().value = value;
             self.adopted = files;
             tracing::info!(files = ?self.paths, "reloaded the TLS files");
         }
@@ -127,7 +123,7 @@ mod tests {
         let mut is_reported_after = |content: &str, polls| {
             std::fs::write(&file, content).unwrap();
             (0..polls).for_each(|_| poller.poll());
-            let failure = lock(&poller.state).failure.clone();
+            let failure = poller.state.lock().failure.clone();
             failure.is_some()
         };
         assert!(!is_reported_after("x", POLLS_BEFORE_REPORT - 1));

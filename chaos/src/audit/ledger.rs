@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::workload::payload::PayloadHeader;
+use super::payload::PayloadHeader;
 
 /// What the client knows about one record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

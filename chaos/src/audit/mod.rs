@@ -4,6 +4,7 @@
 //! - `reader`: reads a topic back into the ledger.
 
 mod ledger;
+pub mod payload;
 mod reader;
 
 pub use ledger::{Audit, Ledger, RecordState, UNKNOWN_OFFSET};

@@ -6,14 +6,13 @@ use super::catch_up::{catch_up, CatchUpSettings};
 use super::consume::{consume, ConsumeSettings};
 use super::failover::{failover, FailoverSettings};
 use super::fixed_rate::FixedRate;
-use super::harness::ProgressFn;
 use super::ladder::ladder;
 use super::large::large;
 use super::publish::{publish, PublishSettings};
 use super::report::Report;
 use super::soak::{soak, SoakSettings};
 use super::steady::steady;
-use super::target::Target;
+use super::target::{ProgressFn, Target};
 use crate::Error;
 
 /// A benchmark with its parameters.

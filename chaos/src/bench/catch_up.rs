@@ -9,9 +9,9 @@ use futures::future::try_join_all;
 use quorate_client::{Offset, StartAt};
 use quorate_proto::control::Retention;
 
-use super::harness::{Harness, ProgressFn};
+use super::harness::Harness;
 use super::report::{CatchUpFigures, Report};
-use super::target::Target;
+use super::target::{ProgressFn, Target};
 use super::tiered::{RemoteBacklog, TieredSettings};
 use crate::audit::end_offsets;
 use crate::cluster::ClusterAccess;

@@ -10,12 +10,12 @@ use quorate_client::{GroupConsumer, StartAt};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::harness::{Harness, ProgressFn};
+use super::harness::Harness;
 use super::report::{ConsumeFigures, EndToEnd, Report};
-use super::target::Target;
+use super::target::{ProgressFn, Target};
+use crate::audit::payload::PayloadHeader;
 use crate::audit::{end_offsets, Ledger, PartitionOffsets};
 use crate::measure::Latency;
-use crate::workload::payload::PayloadHeader;
 use crate::workload::{closed_loop, LoadSpec, LoadStats, OpenLoop};
 use crate::{group, Error};
 

@@ -5,16 +5,13 @@ use quorate_client::{Client, Reason};
 use quorate_proto::control::Retention;
 
 use super::report::Report;
-use super::target::Target;
+use super::target::{ProgressFn, Target};
 use crate::audit::{read_back, PartitionOffsets};
 use crate::cluster::{Cluster, ClusterAccess, ClusterView};
 use crate::measure::ms;
 use crate::measure::probe::{machine_limits, MachineLimits};
 use crate::workload::LoadStats;
 use crate::Error;
-
-/// Receives progress messages. They are not part of the result.
-pub type ProgressFn<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// A cluster to measure, with a client and a topic for one benchmark run.
 pub(super) struct Harness {

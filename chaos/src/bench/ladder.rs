@@ -1,60 +1,12 @@
 //! `bench ladder`: latency at each of several rates, up to the first that the cluster cannot sustain.
 
-use serde::Serialize;
-
+use super::figures::{LadderFigures, LadderStep};
 use super::fixed_rate::{FixedRate, FixedRateRun};
-use super::harness::{Harness, ProgressFn};
-use super::report::{BusyThread, Report};
-use super::target::Target;
+use super::harness::Harness;
+use super::report::Report;
+use super::target::{ProgressFn, Target};
 use crate::audit::{end_offsets, Audit};
-use crate::measure::LatencyMs;
 use crate::Error;
-
-/// The figures of `bench ladder`. The report's other figures are those of the highest sustained rate, or of the first
-/// rate if none was sustained. Its audit covers all rates.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct LadderFigures {
-    /// The rates that were measured. Only the last one may be unsustained.
-    pub steps: Vec<LadderStep>,
-    /// The higher rates, which were not tried.
-    pub skipped_rates: Vec<f64>,
-}
-
-/// One rate of a ladder. The fields are defined by [`Report`].
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct LadderStep {
-    /// Records per second that were offered.
-    pub rate: f64,
-    /// Whether the cluster kept up.
-    pub sustained: bool,
-    /// Records acknowledged per second.
-    pub msgs_per_s: f64,
-    /// Acknowledgement latency.
-    pub latency_ms: LatencyMs,
-    /// CPU time of all local processes per record.
-    pub cpu_us_per_record: Option<f64>,
-    /// The cluster's busiest threads.
-    pub busiest_threads: Vec<BusyThread>,
-    /// Context switches per second in the cluster's processes.
-    pub context_switches_per_s: Option<f64>,
-}
-
-impl LadderFigures {
-    /// Says how far the ladder got.
-    #[must_use]
-    pub fn conclusion(&self) -> String {
-        let highest = match self.steps.iter().rfind(|step| step.sustained) {
-            Some(step) => format!("sustained {} msgs/s at p99 {} ms", step.rate, step.latency_ms.p99),
-            None => "sustained no rate".to_owned(),
-        };
-        match self.steps.last().filter(|step| !step.sustained) {
-            Some(LadderStep { rate, msgs_per_s, .. }) => {
-                format!("{highest}, stopped because {rate} msgs/s was not sustained ({msgs_per_s:.0} acknowledged)")
-            }
-            None => highest,
-        }
-    }
-}
 
 /// Runs `load` at each of `rates` in ascending order, on one topic. Each step is read back before the next one starts.
 ///

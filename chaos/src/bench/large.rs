@@ -3,10 +3,10 @@
 use quorate_proto::control::Retention;
 
 use super::fixed_rate::{FixedRate, FixedRateRun};
-use super::harness::{Harness, ProgressFn};
+use super::harness::Harness;
 use super::live_group::LiveGroup;
 use super::report::Report;
-use super::target::Target;
+use super::target::{ProgressFn, Target};
 use crate::Error;
 
 /// Large records need few keys. The default of a million for each of many partitions may exceed a node's capacity.

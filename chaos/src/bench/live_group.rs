@@ -9,34 +9,25 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_client::admin::GroupStatus;
 use quorate_client::{GroupConsumer, StartAt};
-use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::consume::{IDLE_TIMEOUT, UNCHECKED_ACKS_MAX};
+use super::figures::GroupFigures;
 use super::harness::Harness;
 use super::report::Report;
 use crate::audit::end_offsets;
-use crate::measure::{Gap, Latency, LatencyMs, Pauses};
-use crate::workload::payload::PayloadHeader;
+use crate::audit::payload::PayloadHeader;
+use crate::measure::{Gap, Latency, Pauses};
 use crate::workload::LoadTracker;
 use crate::Error;
 
 /// Longest wait until the partitions are evenly assigned.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
-
-/// What the consumer group of `bench large` or `bench soak` measured.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct GroupFigures {
-    /// Time from when a record was due until its delivery.
-    pub end_to_end_ms: LatencyMs,
-    /// Records that the group had not acknowledged at the end. `None` if the cluster did not say.
-    pub lag: Option<u64>,
-}
 
 /// The running members of one group.
 pub(super) struct LiveGroup {
@@ -88,12 +79,12 @@ impl LiveGroup {
 
     /// Records delivered so far.
     pub(super) fn delivered(&self) -> u64 {
-        lock(&self.deliveries).count
+        self.deliveries.lock().count
     }
 
     /// The periods in which deliveries were late.
     pub(super) fn pauses(&self) -> Vec<Gap> {
-        lock(&self.deliveries).pauses.all().to_vec()
+        self.deliveries.lock().pauses.all().to_vec()
     }
 
     /// Completes if a member fails.
@@ -121,7 +112,7 @@ impl LiveGroup {
         self.stop.send_replace(true);
         let mut errors = std::mem::take(&mut self.members).join_all().await;
         let lag = bench.client.admin().group_lag(&bench.topic).await;
-        let end_to_end_ms = lock(&self.deliveries).latency.summary();
+        let end_to_end_ms = self.deliveries.lock().latency.summary();
         report.group = Some(GroupFigures { end_to_end_ms, lag: lag.as_ref().ok().copied() });
         let reached_end = matches!(drained, Ok(true));
         errors.extend([drained.map(drop), lag.map(drop).map_err(Error::from)]);
@@ -175,7 +166,7 @@ impl Member {
             ledger.read_decoded(partition, offset, header);
             ledger.forget_confirmed();
         }
-        let mut deliveries = lock(&self.deliveries);
+        let mut deliveries = self.deliveries.lock();
         deliveries.count += 1;
         if let Some(due) = header.map(|header| Duration::from_nanos(header.due_ns)).filter(|_| now >= self.warm_up) {
             deliveries.latency.record(now.saturating_sub(due));
@@ -187,8 +178,4 @@ impl Member {
 async fn stopped(stop: &watch::Sender<bool>) {
     // The wait cannot fail, because `stop` is a sender.
     let _ = stop.subscribe().wait_for(|stop| *stop).await;
-}
-
-fn lock(deliveries: &Mutex<Deliveries>) -> MutexGuard<'_, Deliveries> {
-    deliveries.lock()
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::harness::{Harness, ProgressFn};
+use super::harness::Harness;
 use super::report::Report;
-use super::target::Target;
+use super::target::{ProgressFn, Target};
 use crate::audit::end_offsets;
 use crate::measure::usage::UsageMeter;
 use crate::workload::{closed_loop, LoadSpec};

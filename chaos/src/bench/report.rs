@@ -5,10 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::ladder::LadderFigures;
-use super::live_group::GroupFigures;
-use super::soak::SoakFigures;
-use super::tiered::TieredFigures;
+use super::figures::{BusyThread, GroupFigures, LadderFigures, SoakFigures, TieredFigures};
 use crate::audit::Audit;
 use crate::measure::probe::MachineLimits;
 use crate::measure::usage::{ThreadUsage, Usage, CLIENT};
@@ -85,17 +82,6 @@ pub struct Report {
     pub findings: Vec<String>,
     /// Counts for each second.
     pub timeline: Vec<Second>,
-}
-
-/// The cost of one thread of one process.
-#[derive(Clone, Debug, Serialize)]
-pub struct BusyThread {
-    /// The process, such as `node-2`.
-    pub process: String,
-    /// The thread's name.
-    pub thread: String,
-    /// Its CPU time per record that the whole cluster acknowledged.
-    pub cpu_us_per_record: f64,
 }
 
 /// The figures of `bench failover`.

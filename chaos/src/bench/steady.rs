@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::fixed_rate::{FixedRate, FixedRateRun};
-use super::harness::{Harness, ProgressFn};
+use super::harness::Harness;
 use super::report::Report;
-use super::target::Target;
+use super::target::{ProgressFn, Target};
 use crate::audit::end_offsets;
 use crate::workload::LoadTracker;
 use crate::Error;

@@ -8,7 +8,6 @@ use quorate_client::Admin;
 use quorate_proto::limits::KEYS_MIN_FLOOR;
 use tokio::sync::OnceCell;
 
-use super::harness::ProgressFn;
 use super::report::Report;
 use crate::cluster::{ClusterAccess, LaunchOptions};
 use crate::measure::probe::{machine_limits, MachineLimits};
@@ -105,3 +104,6 @@ async fn delete_topic(admin: &Admin, topic: &str) -> Result<bool, Error> {
     admin.delete_topic(topic, &plan.token).await?;
     Ok(true)
 }
+
+/// Receives progress messages. They are not part of the result.
+pub type ProgressFn<'a> = &'a (dyn Fn(&str) + Sync);

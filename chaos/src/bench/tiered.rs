@@ -6,8 +6,8 @@ use futures::stream::{self, StreamExt};
 use quorate_client::admin::TopicOptions;
 use quorate_client::{Offset, PartitionNo};
 use quorate_proto::limits::RETENTION_BYTES_MIN;
-use serde::Serialize;
 
+use super::figures::TieredFigures;
 use super::harness::Harness;
 use super::target::Target;
 use crate::cluster::store::{PrivateStore, ProxyMode, StoreLocation};
@@ -32,27 +32,6 @@ pub struct TieredSettings {
     pub location: StoreLocation,
     /// Added to each request once the backlog is uploaded. Needs [`StoreLocation::has_proxy`].
     pub latency: Option<Duration>,
-}
-
-/// The additional figures of `bench catch-up --tiered`.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct TieredFigures {
-    /// The number of objects that hold the backlog.
-    pub objects: usize,
-    /// Their total size.
-    pub object_bytes: u64,
-    /// The bytes that the nodes read from the store for the readers.
-    pub store_read_bytes: u64,
-    /// The nodes' read requests for each GiB of objects.
-    pub requests_per_gib: f64,
-    /// Throughput of plain GETs of the same objects, in MB (10⁶ bytes) per second.
-    pub plain_get_mb_s: f64,
-    /// The size of each plain GET.
-    pub plain_get_bytes: u64,
-    /// The number of plain GETs in flight.
-    pub plain_get_parallelism: usize,
-    /// The readers' payload throughput, divided by `plain_get_mb_s`.
-    pub ratio: f64,
 }
 
 /// The backlog's store. It must outlive the cluster.

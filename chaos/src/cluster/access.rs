@@ -1,9 +1,7 @@
 //! Where a cluster is, and the credentials for it.
 
-use std::fmt;
-
 use quorate_client::{Client, Credentials, Profile, SecurityConfig};
-use serde::{Deserialize, Serialize};
+use quorate_ops::Secret;
 
 use crate::Error;
 
@@ -16,26 +14,6 @@ pub struct ClusterAccess {
     pub secret: Option<Secret>,
     /// The loaded credentials.
     pub security: SecurityConfig,
-}
-
-/// A password or a token that may have no file, because it came from a prompt or from the environment.
-#[derive(Clone, Serialize, Deserialize)]
-pub enum Secret {
-    /// A user's login.
-    Password {
-        /// The user's name.
-        user: String,
-        /// Its password.
-        password: String,
-    },
-    /// A JSON Web Token.
-    Token(String),
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(..)")
-    }
 }
 
 impl ClusterAccess {

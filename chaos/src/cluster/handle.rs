@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_client::{filled, Client, Profile};
+use quorate_ops::dev_layout::{FileLayout, Hosts, PortLayout, ReservedPorts};
+use quorate_ops::parent_pipe::ParentPipe;
 use rustix::process::Signal;
 
 use super::{POLL, WAIT_TIMEOUT};
-use crate::cluster::layout::{FileLayout, Hosts, PortLayout, ReservedPorts};
 use crate::cluster::network::Networks;
-use crate::cluster::parent_pipe::ParentPipe;
 use crate::cluster::process::{descendants, ProcessId};
 use crate::cluster::volume::Volume;
 use crate::cluster::ClusterAccess;

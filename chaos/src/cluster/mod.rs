@@ -3,20 +3,15 @@
 //! - [`Cluster`]: starts `quorate dev`, kills its processes and starts them again.
 //! - [`ClusterAccess`]: connects to any cluster.
 //! - [`ClusterView`]: asks the observers of any cluster about its nodes and partitions.
-//! - [`health`]: what keeps a cluster from being healthy.
-//! - [`layout`]: the ports and files of a `quorate dev` cluster.
-//! - [`process`]: signals and `/proc`. [`parent_pipe`]: makes processes exit when their parent does.
+//! - [`process`]: signals and `/proc`.
 //! - [`fault`]: every fault of a host. It uses [`network`] for namespaces and [`volume`] for file systems.
 //! - [`store`]: a private object store, and its faults.
 
 mod access;
 pub mod fault;
 mod handle;
-pub mod health;
 mod ioctl;
-pub mod layout;
 pub mod network;
-pub mod parent_pipe;
 pub mod process;
 pub mod store;
 mod view;
@@ -24,7 +19,7 @@ pub mod volume;
 
 use std::time::Duration;
 
-pub use access::{ClusterAccess, Secret};
+pub use access::ClusterAccess;
 pub use handle::{Cluster, LaunchOptions, RestartGuard, DEV_WAL_SIZE};
 pub(crate) use view::supervisor_of;
 pub use view::{ClusterView, LocalProcess};

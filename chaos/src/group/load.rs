@@ -70,7 +70,7 @@ impl GroupLoad {
     /// The process cannot be started.
     pub fn join(&self, behaviour: Behaviour) -> Result<MemberNo, Error> {
         let failed = |error: std::io::Error| Error::file("start", &self.binary, &error);
-        let mut members = lock(&self.members);
+        let mut members = self.members.lock();
         let member = MemberNo(members.keys().last().map_or(1, |last| last.0 + 1));
         let (profile, topic, group) = (self.access.profile.clone(), self.topic.clone(), self.group.clone());
         let spec = serde_json::to_string(&MemberSpec { member, profile, topic, group, behaviour });
@@ -89,18 +89,18 @@ impl GroupLoad {
 
     /// Asks a member to finish its records, leave the group and exit. Does not wait for it.
     pub fn leave(&self, member: MemberNo) {
-        lock(&self.members).entry(member).and_modify(|process| process.child.stdin = None);
+        self.members.lock().entry(member).and_modify(|process| process.child.stdin = None);
     }
 
     /// Kills a member with SIGKILL, and waits for its exit. Returns whether it was running.
     pub fn kill(&self, member: MemberNo) -> bool {
-        lock(&self.members).get_mut(&member).is_some_and(Process::kill)
+        self.members.lock().get_mut(&member).is_some_and(Process::kill)
     }
 
     /// The process ID of a member that is running.
     #[must_use]
     pub fn pid(&self, member: MemberNo) -> Option<ProcessId> {
-        let mut members = lock(&self.members);
+        let mut members = self.members.lock();
         let process = members.get_mut(&member)?;
         process.is_running().then(|| ProcessId(process.child.id()))
     }
@@ -108,14 +108,14 @@ impl GroupLoad {
     /// The members that are running and have not been asked to leave.
     #[must_use]
     pub fn members(&self) -> Vec<MemberNo> {
-        let mut members = lock(&self.members);
+        let mut members = self.members.lock();
         let active = |process: &mut Process| process.is_running() && process.child.stdin.is_some();
         members.iter_mut().filter_map(|(member, process)| active(process).then_some(*member)).collect()
     }
 
     /// Locks the events so far. Those of one member are in the order in which it reported them.
     pub fn events(&self) -> MutexGuard<'_, Vec<Event>> {
-        lock(&self.events)
+        self.events.lock()
     }
 
     /// The owner and the fencing epoch of each partition.
@@ -184,9 +184,9 @@ impl GroupLoad {
     /// Afterwards no member runs, and all events have been collected.
     async fn stop(&self) {
         self.members().into_iter().for_each(|member| self.leave(member));
-        let exited = async || lock(&self.members).values().all(|process| process.reader.is_finished());
+        let exited = async || self.members.lock().values().all(|process| process.reader.is_finished());
         poll(LEAVE_TIMEOUT, exited, |exited| *exited).await;
-        for (&member, process) in lock(&self.members).iter_mut() {
+        for (&member, process) in self.members.lock().iter_mut() {
             if !process.reader.is_finished() && process.kill() {
                 let kind = EventKind::Failed(format!("did not leave within {LEAVE_TIMEOUT:?}"));
                 self.events().push(Event { member, at: now(), kind });
@@ -227,7 +227,7 @@ fn collect(member: MemberNo, output: PipeReader, events: &Mutex<Vec<Event>>) {
     for line in BufReader::new(output).lines().map_while(Result::ok) {
         // Any other line is an error message or a panic.
         let event = serde_json::from_str(&line).ok();
-        lock(events).push(event.unwrap_or_else(|| Event { member, at: now(), kind: EventKind::Failed(line) }));
+        events.lock().push(event.unwrap_or_else(|| Event { member, at: now(), kind: EventKind::Failed(line) }));
     }
 }
 
@@ -241,8 +241,4 @@ async fn poll<T>(timeout: Duration, sample: impl AsyncFn() -> T, done: impl Fn(&
         }
         tokio::time::sleep(POLL).await;
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

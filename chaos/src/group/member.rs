@@ -9,15 +9,15 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use super::event::{now, Event, EventKind, Handout, MemberNo};
+use crate::audit::payload::PayloadHeader;
 use crate::cluster::process::ProcessId;
 use crate::cluster::ClusterAccess;
-use crate::workload::payload::PayloadHeader;
 use crate::Error;
 
 /// A member that leaves waits this long for the outcomes of its acks.
 const ACK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Holds the optional [`Secret`](crate::cluster::Secret) as JSON. It is not part of the argument, because other users
+/// Holds the optional [`Secret`](quorate_ops::Secret) as JSON. It is not part of the argument, because other users
 /// can read a command line.
 pub(super) const SECRET_VARIABLE: &str = "QUORATE_MEMBER_SECRET";
 

@@ -1,9 +1,9 @@
 //! What the HTML pages of drills and benchmarks share. They are self-contained: they load nothing and run no script.
 //!
-//! - [`page`]: the document around a body, with `style.css`.
+//! - `page`: the document around a body, with `style.css`.
 //! - [`panel`]: the plot area of an SVG chart.
 
-pub(crate) mod panel;
+pub mod panel;
 
 use maud::{html, Markup, PreEscaped, DOCTYPE};
 

@@ -1,13 +1,15 @@
-//! The plot area of an SVG chart. Colours come from `style.css`.
+//! The plot area of an SVG chart. Colours come from the page's style sheet.
 
 use maud::{html, Markup};
 
 pub(crate) const WIDTH: f64 = 820.0;
-pub(crate) const LEFT: f64 = 58.0;
+/// The left edge of every plot area.
+pub const LEFT: f64 = 58.0;
 pub(crate) const RIGHT: f64 = WIDTH - 12.0;
 
 /// A plot area with a linear value axis that starts at 0.
-pub(crate) struct Panel {
+pub struct Panel {
+    right: f64,
     pub(crate) top: f64,
     pub(crate) bottom: f64,
     step: f64,
@@ -15,20 +17,31 @@ pub(crate) struct Panel {
 }
 
 impl Panel {
-    pub(crate) fn new(top: f64, bottom: f64, highest: f64) -> Self {
+    /// The area between two heights, for values up to `highest`. Grid lines are at least 1 apart.
+    #[must_use]
+    pub fn new(top: f64, bottom: f64, highest: f64) -> Self {
         let step = round_step(highest / 4.0);
-        Self { top, bottom, step, max: (highest / step).ceil().max(1.0) * step }
+        Self { right: RIGHT, top, bottom, step, max: (highest / step).ceil().max(1.0) * step }
     }
 
-    pub(crate) fn y(&self, value: f64) -> f64 {
+    /// Moves the right edge.
+    #[must_use]
+    pub fn ending_at(self, right: f64) -> Self {
+        Self { right, ..self }
+    }
+
+    /// The height at which `value` is drawn.
+    #[must_use]
+    pub fn y(&self, value: f64) -> f64 {
         round(self.bottom - (self.bottom - self.top) * value / self.max)
     }
 
-    pub(crate) fn grid(&self, title: &str, label: impl Fn(f64) -> String) -> Markup {
+    /// The title, the grid lines and their labels.
+    pub fn grid(&self, title: &str, label: impl Fn(f64) -> String) -> Markup {
         html! {
             text.title x=(LEFT) y=(self.top - 10.0) { (title) }
             @for value in ticks(self.step, self.max) {
-                line.grid x1=(LEFT) x2=(RIGHT) y1=(self.y(value)) y2=(self.y(value)) {}
+                line.grid x1=(LEFT) x2=(self.right) y1=(self.y(value)) y2=(self.y(value)) {}
                 text x=(LEFT - 8.0) y=(self.y(value) + 4.0) text-anchor="end" { (label(value)) }
             }
         }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::audit::payload::PayloadHeader;
 use crate::audit::{Audit, Ledger};
-use crate::workload::payload::PayloadHeader;
 
 /// The producers' delivery reports, compared with the log and with what the group received.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

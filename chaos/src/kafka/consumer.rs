@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::audit::Delivery;
 use super::kcat::{Kcat, Process};
-use crate::workload::payload::PayloadHeader;
+use crate::audit::payload::PayloadHeader;
 use crate::Error;
 
 /// A line with the partition, the offset and the size, and then the payload.

@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
+use quorate_ops::Secret;
 use quorate_proto::convert::PROTOCOL_VERSION;
 use quorate_proto::v1::directory_client::DirectoryClient;
 use quorate_proto::v1::WatchRoutesRequest;
@@ -17,7 +18,7 @@ use tempfile::NamedTempFile;
 
 use super::POLL;
 use crate::cluster::process::ProcessId;
-use crate::cluster::{ClusterAccess, Secret};
+use crate::cluster::ClusterAccess;
 use crate::Error;
 
 const TOOL: &str = "kcat";

@@ -10,8 +10,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::kcat::{Kcat, Process};
+use crate::audit::payload::PayloadHeader;
 use crate::audit::{Ledger, RecordState, UNKNOWN_OFFSET};
-use crate::workload::payload::PayloadHeader;
 use crate::Error;
 
 /// Ends a record on standard input. It is too long to occur in a payload by chance.

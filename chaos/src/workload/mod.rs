@@ -7,7 +7,6 @@
 
 mod generator;
 pub mod orders;
-pub mod payload;
 mod source;
 mod spec;
 

@@ -9,7 +9,7 @@ use quorate_client::core::TopicRoutes;
 use quorate_client::{Client, PartitionNo, Record};
 
 use super::spec::LoadSpec;
-use crate::workload::payload::PayloadHeader;
+use crate::audit::payload::PayloadHeader;
 
 /// Creates the records of one producer.
 pub(super) struct RecordSource {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_chaos::measure::ms;
-use quorate_chaos::measure::slo::{is_false, summary, total, CauseSummary, DurationStats, Summary};
 use quorate_client::admin::FailoverCause;
+use quorate_ops::slo::{is_false, summary, total, CauseSummary, DurationStats, Summary};
 use quorate_proto::time::human_duration;
 use quorate_proto::v1::{Failover, OldProcess};
 use serde_json::{json, Value};

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_chaos::verify::{verify, verify_remote, Comparison, Difference, ReplicaResult, ScanProgress};
 use quorate_client::admin::PartitionDescription;
+use quorate_ops::verify::{verify, verify_remote, Comparison, Difference, ReplicaResult, ScanProgress, VerifyError};
 use quorate_server::{check, CheckedDir, CheckedPartition};
 use serde_json::{json, Value};
 
@@ -139,7 +139,7 @@ fn select_partitions(all: Vec<PartitionDescription>, named: &[String]) -> Result
 
 /// Runs `work`, and shows its progress meanwhile.
 async fn with_progress(
-    work: impl std::future::Future<Output = Result<Comparison, quorate_chaos::Error>>,
+    work: impl std::future::Future<Output = Result<Comparison, VerifyError>>,
     name: &str,
     progress: &ScanProgress,
     output: &Output,

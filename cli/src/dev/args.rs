@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_chaos::cluster::layout::{MAX_NODES, NODES};
+use quorate_ops::dev_layout::{MAX_NODES, NODES};
 
 use crate::support::time::parse_duration;
 
@@ -25,7 +25,7 @@ pub struct DevArgs {
     #[arg(long, value_parser = clap::value_parser!(u64).range(NODES..=MAX_NODES))]
     pub nodes: Option<u64>,
     /// First of the 70 ports that the cluster uses
-    #[arg(long, default_value_t = quorate_chaos::cluster::layout::DEFAULT_BASE_PORT)]
+    #[arg(long, default_value_t = quorate_ops::dev_layout::DEFAULT_BASE_PORT)]
     pub port_base: u16,
     /// Kafka port of the first data node [default: 9092, or 61 above another --port-base]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1_024..=65_000))]

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_chaos::cluster::layout::{PortLayout, NODES};
 use quorate_client::admin::{NodeRole, NodeStatus};
 use quorate_client::PartitionNo;
+use quorate_ops::dev_layout::{PortLayout, NODES};
 use serde_json::json;
 
 use super::ready::{ClusterState, PARTITIONS, TOPIC};

@@ -1,6 +1,6 @@
 //! The CA, certificates and admin profile of `quorate dev --secure`.
 
-use quorate_chaos::cluster::layout::{FileLayout, PortLayout, NODES};
+use quorate_ops::dev_layout::{FileLayout, PortLayout, NODES};
 use quorate_proto::ids::{ClusterId, NodeId};
 use quorate_tls::issue::Authority;
 use quorate_tls::Identity;

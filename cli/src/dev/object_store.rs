@@ -1,7 +1,7 @@
 //! The object store of a development cluster.
 
 use quorate_bucket::Bucket;
-use quorate_chaos::cluster::layout::FileLayout;
+use quorate_ops::dev_layout::FileLayout;
 
 use crate::support::error::{print_stderr, CliError};
 use crate::support::output::wrap_line;

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use quorate_chaos::cluster::layout::NODES;
 use quorate_chaos::cluster::network::command_in_namespace;
 use quorate_chaos::cluster::process::ProcessId;
+use quorate_ops::dev_layout::NODES;
 use quorate_server::error::EXIT_REFUSED;
 use rustix::process::Signal;
 use tokio::process::Command;

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quorate_chaos::cluster::layout::{FileLayout, Hosts, PortLayout, MAX_NODES, NODES, PORT_COUNT};
-use quorate_chaos::cluster::parent_pipe::ParentPipe;
 use quorate_chaos::workload::orders;
+use quorate_ops::dev_layout::{FileLayout, Hosts, PortLayout, MAX_NODES, NODES, PORT_COUNT};
+use quorate_ops::parent_pipe::ParentPipe;
 use quorate_proto::ids::ClusterId;
 use rand::Rng;
 use rustix::fs::{flock, FlockOperation};
@@ -202,7 +202,7 @@ fn check_ports(ports: PortLayout) -> Result<(), CliError> {
     loop {
         // Keep the sockets until all are bound, so that a Kafka port that is also one of the others is noticed.
         let bind = |(address, what): (SocketAddr, String)| {
-            quorate_host::listen::bind(&what, address).map_err(|e| (address, e))
+            quorate_host::net::accept::bind(&what, address).map_err(|e| (address, e))
         };
         let Err((address, error)) = ports.all().into_iter().map(bind).collect::<Result<Vec<_>, _>>() else {
             return Ok(());
@@ -234,8 +234,8 @@ const HEADER: &str = "# Written by `quorate dev` at every start: changes made he
 
 /// Lower free-space thresholds than in production, to suit a laptop.
 const DISK_THRESHOLDS: &str =
-    "disk_soft_bytes = 134217728\ndisk_hard_bytes = 67108864\ndisk_ballast_bytes = 16777216\n\
-                     disk_soft_inodes = 2000\ndisk_hard_inodes = 500\n";
+    "disk.soft_bytes = 134217728\ndisk.hard_bytes = 67108864\ndisk.ballast_bytes = 16777216\n\
+                     disk.soft_inodes = 2000\ndisk.hard_inodes = 500\n";
 
 /// The nodes share one machine, so their budgets do not follow its memory. They use far less than this.
 const NODE_MEMORY_BYTES: u64 = 8 << 30;
@@ -261,7 +261,7 @@ fn node_config(files: &FileLayout, ports: PortLayout, cluster: ClusterId, id: u6
     format!(
         "{HEADER}cluster_id = \"{cluster}\"\nnode_id = {id}\nname = \"{name}\"\nfault_domain = \"{name}\"\n\
          data_dir = {}\nwal_size = \"{wal_size}\"\nlisten = \"{}\"\npeer_listen = \"{}\"\nmetrics_listen = \"{}\"\n\
-         kafka_listen = \"{}\"\nkafka_initial_rebalance_delay_ms = 0\nmemory_bytes = {NODE_MEMORY_BYTES}\n\
+         kafka.listen = \"{}\"\nkafka.initial_rebalance_delay_ms = 0\nmemory.bytes = {NODE_MEMORY_BYTES}\n\
          log_file = {}\n{}{DISK_THRESHOLDS}observers = [\n{}]\n",
         quoted(&files.data(&name)),
         ports.node(id),
@@ -323,7 +323,7 @@ mod tests {
     #[test]
     fn a_restart_keeps_the_cluster_id_and_a_concurrent_start_is_refused() {
         let dir = tempfile::tempdir().expect("a directory");
-        let ports = quorate_chaos::cluster::layout::ReservedPorts::find().expect("ports");
+        let ports = quorate_ops::dev_layout::ReservedPorts::find().expect("ports");
         let args = args(&dir.path().join("data"), ports.ports.base);
         let first = Setup::prepare(&args).map_err(|_| "refused").expect("prepares");
         let id = fs::read_to_string(first.files.marker()).expect("marker");
@@ -338,7 +338,7 @@ mod tests {
     #[test]
     fn a_directory_keeps_its_number_of_nodes() {
         let dir = tempfile::tempdir().expect("a directory");
-        let ports = quorate_chaos::cluster::layout::ReservedPorts::find().expect("ports");
+        let ports = quorate_ops::dev_layout::ReservedPorts::find().expect("ports");
         let nodes = |nodes| {
             Setup::prepare(&DevArgs { nodes, ..args(dir.path(), ports.ports.base) }).expect("prepared").ports.nodes
         };
@@ -349,7 +349,7 @@ mod tests {
     fn a_foreign_directory_is_refused_and_left_alone() {
         let dir = tempfile::tempdir().expect("a directory");
         fs::write(dir.path().join("letter.txt"), "mine").expect("writes");
-        let ports = quorate_chaos::cluster::layout::ReservedPorts::find().expect("ports");
+        let ports = quorate_ops::dev_layout::ReservedPorts::find().expect("ports");
         assert!(Setup::prepare(&args(dir.path(), ports.ports.base)).is_err());
         assert_eq!(fs::read_dir(dir.path()).expect("readable").count(), 1);
     }

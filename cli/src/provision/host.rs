@@ -196,8 +196,8 @@ pub fn server_config(host: &Host, cluster: ClusterId, observers: &[String], data
     let _ = writeln!(text, "advertise = \"{}\"", host.address());
     let _ = writeln!(text, "peer_advertise = \"{}\"", host.address_at(PEER_PORT_OFFSET));
     text.push_str("# If no application uses the Kafka protocol, remove these two lines on all data nodes.\n");
-    let _ = writeln!(text, "kafka_listen = \"{}\"", host.listen_at(KAFKA_PORT_OFFSET));
-    let _ = writeln!(text, "kafka_advertise = \"{}\"", host.address_at(KAFKA_PORT_OFFSET));
+    let _ = writeln!(text, "kafka.listen = \"{}\"", host.listen_at(KAFKA_PORT_OFFSET));
+    let _ = writeln!(text, "kafka.advertise = \"{}\"", host.address_at(KAFKA_PORT_OFFSET));
     text.push_str("# The replicas of a partition go to three different fault domains.\n");
     let _ = writeln!(text, "fault_domain = \"{}\"\nobservers = [", host.fault_domain());
     for (id, address) in (1..).zip(observers) {

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_chaos::cluster::layout::PortLayout;
 use quorate_chaos::cluster::ClusterAccess;
 use quorate_client::{filled, Admin, Client, ClientBuilder, Profile, Refusal, SecurityConfig};
+use quorate_ops::dev_layout::PortLayout;
 
 use crate::support::error::{print_stderr, CliError};
 use crate::support::options::GlobalArgs;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use clap::Args;
-use quorate_chaos::cluster::Secret;
 use quorate_client::{filled, Credentials, Profile, SecurityConfig};
+use quorate_ops::Secret;
 
 use super::error::CliError;
 use super::password::Password;

@@ -185,6 +185,12 @@ impl From<quorate_chaos::Error> for CliError {
     }
 }
 
+impl From<quorate_ops::verify::VerifyError> for CliError {
+    fn from(error: quorate_ops::verify::VerifyError) -> Self {
+        Self::error(error.to_string())
+    }
+}
+
 /// Prints clap's usage error or help text. A usage error is also printed as JSON if that was requested.
 pub fn report_clap_error(error: &clap::Error) -> ExitCode {
     let printed = error.print();

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 
 use super::connection::ConnectionArgs;
+use super::output::Output;
 use super::time::parse_duration;
 
 #[derive(Clone, Debug, Args)]
@@ -32,6 +33,10 @@ pub struct GlobalArgs {
 }
 
 impl GlobalArgs {
+    pub fn printer(&self) -> Output {
+        Output { json: self.output == OutputFormat::Json, quiet: self.quiet }
+    }
+
     /// The remainder of `--timeout`, which counts from the start of the command.
     pub fn time_left(&self) -> Option<Duration> {
         self.timeout.map(|timeout| timeout.saturating_sub(self.started.elapsed()))

@@ -8,8 +8,6 @@ use std::sync::OnceLock;
 use comfy_table::{presets, CellAlignment, ColumnConstraint, ContentArrangement, Table};
 use serde::Serialize;
 
-use super::options::{GlobalArgs, OutputFormat};
-
 /// Text is wrapped at this width, even on a wider terminal.
 pub const TEXT_WIDTH: usize = 80;
 /// The indentation of a labelled paragraph.
@@ -42,10 +40,6 @@ pub struct Output {
 }
 
 impl Output {
-    pub fn new(global: &GlobalArgs) -> Self {
-        Self { json: global.output == OutputFormat::Json, quiet: global.quiet }
-    }
-
     /// Prints one JSON document on one line.
     pub fn json(&self, value: &impl Serialize) {
         let text = serde_json::to_string(value).expect("results have string keys only");

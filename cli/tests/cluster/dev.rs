@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
-use quorate_chaos::cluster::layout::ReservedPorts;
 use quorate_chaos::cluster::process::{descendants, ProcessId};
+use quorate_ops::dev_layout::ReservedPorts;
 
 use crate::common::{binary, cluster, pipe, quorate, quorate_offline, until, CommandOutput};
 

@@ -2,10 +2,10 @@
 
 use std::net::TcpStream;
 
-use quorate_chaos::cluster::layout::PortLayout;
 use quorate_chaos::cluster::process::Signal;
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::measure::metrics::sample;
+use quorate_ops::dev_layout::PortLayout;
 use rustix::process::{getrlimit, prlimit, setrlimit, Pid, Resource, Rlimit};
 
 use crate::common::{cluster, kill_nodes, pipe, quorate, runtime, scrape, until};

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_chaos::cluster::layout::{FileLayout, NODES};
 use quorate_chaos::cluster::volume::Volume;
 use quorate_chaos::cluster::Cluster;
 use quorate_chaos::measure::metrics::sample;
+use quorate_ops::dev_layout::{FileLayout, NODES};
 use serde_json::Value;
 
 use crate::common::{self, can_mount, pipe, quorate, until};
@@ -347,7 +347,7 @@ fn state_of(cluster: &Cluster, node: u64) -> String {
 #[ignore = "long: waits for a repair"]
 fn a_flipped_bit_in_a_segment_is_quarantined_and_repaired() {
     use std::os::unix::fs::FileExt;
-    let cluster = common::cluster_with_config("scrub_interval_s = 1");
+    let cluster = common::cluster_with_config("scrub.interval_s = 1");
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();
     publish(&cluster, 0, 200);
     until("a leader", || leader(&cluster)["authoritative"] == true && !leader(&cluster)["leader"].is_null());

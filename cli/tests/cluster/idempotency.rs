@@ -41,7 +41,7 @@ fn outcomes_stay_true_across_kills_and_restarts() {
     keys_are_looked_up_and_resolved(&cluster);
     keys_that_are_too_old_and_late_messages_are_refused_by_name(&cluster);
     let undecided = a_publisher_dies_and_every_row_is_settled(&cluster);
-    for node in 1..=quorate_chaos::cluster::layout::NODES {
+    for node in 1..=quorate_ops::dev_layout::NODES {
         let page = scrape(cluster.ports().node_metrics(node));
         assert!(
             sample(&page, "quorate_keys_looked_up_total") > Some(20.0),
@@ -389,7 +389,7 @@ async fn publish_without_a_majority(
     let connected = publish(0).await.expect("admitted").await;
     let leader = view.leader("keyless", 0).await.unwrap_or_else(|e| panic!("{e}"));
     let mut others = Vec::new();
-    for id in (1..=quorate_chaos::cluster::layout::NODES).filter(|id| *id != leader) {
+    for id in (1..=quorate_ops::dev_layout::NODES).filter(|id| *id != leader) {
         others.push(view.pid("server", id).await.unwrap_or_else(|e| panic!("{e}")));
     }
     signal_all(&others, Signal::STOP).unwrap_or_else(|e| panic!("{e}"));
@@ -430,7 +430,7 @@ fn an_abandoned_record_halts_its_key(cluster: &Cluster, runtime: &Runtime) -> (C
         };
         publish("account-1", "opened").await.expect("there is a majority");
         let mut all = Vec::new();
-        for id in 1..=quorate_chaos::cluster::layout::NODES {
+        for id in 1..=quorate_ops::dev_layout::NODES {
             all.push(view.pid("server", id).await.unwrap_or_else(|e| panic!("{e}")));
         }
         signal_all(&all, Signal::STOP).unwrap_or_else(|e| panic!("{e}"));
@@ -502,7 +502,7 @@ fn node_keys_max_shrinks_the_key_windows_and_raises_an_alarm() {
         pipe(cluster.command().args(args), rows.as_bytes()).ok().json()["duplicates"].clone()
     };
     assert_eq!(publish(0..120_000), 0);
-    for node in 1..=quorate_chaos::cluster::layout::NODES {
+    for node in 1..=quorate_ops::dev_layout::NODES {
         until("fewer keys, and the alarm of all three partitions", || {
             let page = scrape(cluster.ports().node_metrics(node));
             (sample(&page, "quorate_keys")? <= 64_000.0 && sample(&page, "quorate_key_window_shortened")? >= 3.0)

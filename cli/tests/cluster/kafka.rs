@@ -46,7 +46,7 @@ fn confluent_kafka_commits_without_an_error_when_its_coordinator_is_stopped() {
 
 #[test]
 fn the_quota_and_the_advertised_address_apply_to_kafka_clients() {
-    let settings = "principal_bytes_per_second = 100000\nkafka_advertise = \"kafka.example:19092\"";
+    let settings = "principal_bytes_per_second = 100000\nkafka.advertise = \"kafka.example:19092\"";
     run_clients(&cluster_with_config(settings), &["test_settings.py"]);
 }
 

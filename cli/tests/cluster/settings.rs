@@ -19,7 +19,7 @@ fn a_setting_overrides_the_files_until_it_is_unset() {
     const QUOTA: &str = "principal_bytes_per_second";
     let cluster = cluster_with_config("principal_bytes_per_second = 500000000");
     assert_eq!(run(&cluster, &["get", QUOTA]), ["500000000 from file"; 3]);
-    assert_eq!(run(&cluster, &["get", "tail_cache_bytes"]), ["67108864 from default"; 3]);
+    assert_eq!(run(&cluster, &["get", "memory.tail_cache_bytes"]), ["67108864 from default"; 3]);
 
     let publish = |timeout| {
         let arguments = ["produce", "orders", "--key", "k", "--timeout", timeout];

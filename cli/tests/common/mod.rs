@@ -29,7 +29,7 @@ pub fn cluster() -> Cluster {
 pub fn cluster_with_config(line: &str) -> Cluster {
     let mut cluster = cluster();
     cluster.kill_all();
-    for id in 1..=quorate_chaos::cluster::layout::NODES {
+    for id in 1..=quorate_ops::dev_layout::NODES {
         let path = cluster.files().config(&format!("node-{id}"));
         let text = std::fs::read_to_string(&path).expect("a configuration");
         std::fs::write(&path, format!("{line}\n{text}")).expect("writable");

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use quorate_chaos::bench::{failover, FailoverSettings, Fault, Report, Target};
-use quorate_chaos::cluster::layout::NODES;
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_chaos::workload::LoadStats;
+use quorate_ops::dev_layout::NODES;
 
 use crate::common::{self, cluster, cluster_with_config, quorate, runtime};
 use crate::load::{audit, start_load, wait_for_load};

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_chaos::cluster::layout::{FileLayout, NODES};
 use quorate_chaos::cluster::volume::Volume;
 use quorate_chaos::cluster::{Cluster, ClusterView};
 use quorate_client::admin::FailoverCause;
 use quorate_client::Client;
+use quorate_ops::dev_layout::{FileLayout, NODES};
 
 use crate::common::{binary, can_mount, runtime};
 use crate::load::{audit, client, start_load};

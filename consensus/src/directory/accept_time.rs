@@ -2,7 +2,7 @@
 
 use quorate_proto::time::LogTime;
 
-use super::apply::Applied;
+use super::outcome::Applied;
 use super::Directory;
 
 impl Directory {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_proto::access::{AccessPolicy, PolicyChange};
 use quorate_proto::ids::OperationId;
 
-use super::apply::{Applied, ApplyResult};
+use super::outcome::{Applied, ApplyResult};
 use super::Directory;
 
 impl Directory {

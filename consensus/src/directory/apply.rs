@@ -1,92 +1,22 @@
 //! Applies commands deterministically: the result depends only on the command and the state.
 
 use quorate_proto::audit::RESULT_OK;
-use quorate_proto::control::{Hello, LockProof, Permit};
+use quorate_proto::control::{Hello, LockProof};
 use quorate_proto::entry::FIRST_LEVEL;
 use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{
     ClusterId, FeatureLevel, Incarnation, LogIndex, NodeId, OperationId, PartitionNo, PermitEpoch, RaftGroupId,
-    ReplicaId, TaskId, Term, TopicId,
+    ReplicaId, Term, TopicId,
 };
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover, Reason};
 
-use super::command::{CommandKind, DirectoryCommand, Lease, Placement};
+use super::command::{CommandKind, DirectoryCommand};
+use super::model::Placement;
+use super::outcome::{Applied, ApplyOutcome, ApplyResult};
 use super::{Directory, Node, Partition, Topic, MAX_FAILOVER_RECORDS, MAX_PARTITIONS};
 use crate::rule::Rule;
-
-/// The effect of an applied command.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Applied {
-    /// The cluster ID is set.
-    Bootstrapped,
-    /// A node is registered.
-    Registered {
-        /// The node's ID.
-        node: NodeId,
-        /// The older incarnation that this registration proves dead, if any (protocol S2).
-        died: Option<Incarnation>,
-    },
-    /// The topic was created, by this call or by an earlier attempt with the same operation ID.
-    TopicCreated(TopicId),
-    /// Permits were issued.
-    Permits {
-        /// The death that the same command recorded, unless it was already known.
-        died: Option<(NodeId, Incarnation)>,
-        /// The permits, with their basis computed from the directory. Stale permits of the command are omitted.
-        issued: Vec<Permit>,
-    },
-    /// The lease is granted, or was already granted.
-    LeaseGranted(Lease),
-    /// The lease is refused for good: its term is not newer, or was released, or its process is dead.
-    LeaseRefused,
-    /// The release of a term is recorded.
-    Released,
-    /// The death of a process is recorded.
-    DeathRecorded,
-    /// A failover is recorded under this ID.
-    FailoverRecorded(u64),
-    /// A membership change began.
-    ChangeBegun(TaskId),
-    /// A membership change entered its next phase.
-    ChangeAdvanced,
-    /// A membership change ended.
-    ChangeFinished(TaskId),
-    /// A rebalance or a removal of nodes began or ended.
-    ScalingChanged,
-    /// A cluster setting changed.
-    SettingChanged,
-    /// A drain or a pin was set or removed.
-    LeaderPlacementChanged,
-    /// A topic was altered, deleted or restored, or its grace period advanced.
-    TopicChanged,
-    /// A command for a consumer group was applied.
-    ConsumerGroupChanged,
-    /// The access policy changed.
-    AccessChanged,
-    /// Records were added to the audit log.
-    Audited,
-    /// The feature level was raised.
-    Finalized,
-    /// A clock jump was accepted, so expiry resumes.
-    TimeAccepted,
-    /// The directory was rebuilt from a data node's copy.
-    Rebuilt,
-    /// The command changed nothing.
-    Unchanged,
-}
-
-/// The result of applying one command.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ApplyOutcome {
-    /// The command's effect, or the reason why it was refused.
-    pub result: Result<Applied, Refusal>,
-    /// Whether the directory version increased.
-    pub changed: bool,
-}
-
-pub(super) type ApplyResult = Result<Applied, Refusal>;
 
 impl Directory {
     /// Applies the command at `index`, which must be greater than the last applied index.

@@ -15,15 +15,10 @@ use quorate_proto::slot::Partitioner;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover};
 
+use super::model::{Lease, Placement, REPLICATION_FACTOR};
 use super::schema::{required_field, CommandError, MAX_SUPPORTED_LEVEL, SCHEMA};
 use super::topic_command::TopicCommand;
 use super::{Directory, GroupCommand, ScalingCommand};
-
-/// The number of replicas of a partition.
-pub const REPLICATION_FACTOR: usize = 3;
-
-/// The nodes of one partition's replicas. The first is the preferred initial leader.
-pub type Placement = [NodeId; REPLICATION_FACTOR];
 
 /// One change to the directory.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,19 +42,6 @@ pub struct Death {
     pub incarnation: Incarnation,
     /// A human-readable description of the proof.
     pub cause: String,
-}
-
-/// A leader's right to serve (protocol L1).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lease {
-    /// The leader.
-    pub replica: ReplicaId,
-    /// The leader's term. Routes call it the leader epoch.
-    pub term: Term,
-    /// The epoch of the permit with which the leader was elected.
-    pub epoch: PermitEpoch,
-    /// The incarnation of the leader's node.
-    pub incarnation: Incarnation,
 }
 
 /// The kinds of directory commands.

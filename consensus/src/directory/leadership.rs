@@ -7,8 +7,9 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::Reason;
 
-use super::apply::ApplyResult;
-use super::command::{Death, Lease};
+use super::command::Death;
+use super::model::Lease;
+use super::outcome::ApplyResult;
 use super::{Applied, Directory};
 
 impl Directory {

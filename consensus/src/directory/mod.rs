@@ -22,6 +22,7 @@ mod leadership;
 mod membership;
 mod model;
 mod operations;
+mod outcome;
 mod placement;
 mod rebuild;
 mod scaling;
@@ -44,18 +45,17 @@ use quorate_proto::settings::ClusterSettings;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::Failover;
 
-pub use apply::{Applied, ApplyOutcome};
-pub use audit::bounded;
-pub use audit::{AuditLog, Chain};
-pub use command::{CommandKind, Death, DirectoryCommand, Lease, Placement, REPLICATION_FACTOR};
+pub use audit::{bounded, AuditLog, Chain};
+pub use command::{CommandKind, Death, DirectoryCommand};
 pub use groups::{
     ConsumerGroup, ConsumerGroups, GroupChange, GroupCommand, Member, MemberUpdate, Ownership, Subscription,
 };
 pub use key_capacity::replicas_per_node;
 pub use membership::{Task, MAX_TASKS};
-pub use model::{Deletion, Node, Partition, Route, Topic};
+pub use model::{Deletion, Lease, Node, Partition, Placement, Route, Topic, REPLICATION_FACTOR};
 use operations::RecentOperations;
 pub use operations::MAX_RECENT_OPERATIONS;
+pub use outcome::{Applied, ApplyOutcome};
 pub use placement::place_partitions;
 pub use rebuild::PartitionEvidence;
 pub use scaling::{RemovedNode, Scaling, ScalingCommand, ScalingTask};

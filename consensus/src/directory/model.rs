@@ -10,8 +10,6 @@ use quorate_proto::ids::{
 use quorate_proto::slot::Partitioner;
 use quorate_proto::time::LogTime;
 
-use super::command::Lease;
-
 /// A partition's route, as it is sent to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Route {
@@ -232,4 +230,23 @@ impl Partition {
         let dead = nodes.get(&node).is_some_and(|n| lease.incarnation <= n.dead_incarnation);
         (!dead && !self.is_released(lease.replica, lease.term)).then_some((node, lease))
     }
+}
+
+/// The number of replicas of a partition.
+pub const REPLICATION_FACTOR: usize = 3;
+
+/// The nodes of one partition's replicas. The first is the preferred initial leader.
+pub type Placement = [NodeId; REPLICATION_FACTOR];
+
+/// A leader's right to serve (protocol L1).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// The leader.
+    pub replica: ReplicaId,
+    /// The leader's term. Routes call it the leader epoch.
+    pub term: Term,
+    /// The epoch of the permit with which the leader was elected.
+    pub epoch: PermitEpoch,
+    /// The incarnation of the leader's node.
+    pub incarnation: Incarnation,
 }

@@ -10,7 +10,7 @@ use quorate_proto::ids::{DirectoryVersion, Incarnation, NodeId, PermitEpoch, Raf
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 
-use super::command::Lease;
+use super::model::Lease;
 use super::{Applied, Directory};
 
 /// Added to the version. It exceeds the number of leases and permits that can have followed a node's copy.

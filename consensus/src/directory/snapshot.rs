@@ -15,7 +15,8 @@ use quorate_proto::internal as wire;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::Failover;
 
-use super::command::{registration_from_wire, registration_to_wire, Lease};
+use super::command::{registration_from_wire, registration_to_wire};
+use super::model::Lease;
 use super::schema::{MAX_SUPPORTED_LEVEL, SCHEMA};
 use super::topic_command::millis;
 use super::{AuditLog, ConsumerGroups, Deletion, Directory, Node, Partition, Scaling, Task, Topic};

@@ -15,7 +15,7 @@ use quorate_proto::ids::{NodeId, OperationId, RaftGroupId, ReplicaId, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 
-use super::apply::ApplyResult;
+use super::outcome::ApplyResult;
 use super::{Applied, Deletion, Directory, Topic, TopicCommand, MAX_PURGED_REPLICAS};
 
 /// The number of purged topics retained. If one is evicted during an outage of the object store, its objects stay.

@@ -1,6 +1,8 @@
 //! The login of a secure cluster. It has no CSRF token yet, so it relies on the check of `Origin`.
 
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::extract::State;
@@ -12,10 +14,12 @@ use axum::{Extension, Router};
 use maud::html;
 use quorate_client::admin::{Caller, ResourceKind};
 use quorate_client::{ConnectErrorKind, Credentials, Reason, Refusal, SecurityConfig};
-use quorate_host::listen::ConnectionInfo;
+use quorate_host::net::accept::ConnectionInfo;
+use quorate_host::security::throttle::network_of;
 
-use crate::http::{Params, Visit};
+use crate::params::Params;
 use crate::view::{layout, widgets, Tone};
+use crate::visit::Visit;
 use crate::Console;
 
 const COOKIE_ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Strict";
@@ -51,7 +55,7 @@ async fn log_in(
 ) -> Response {
     let Some(connector) = console.connector.clone() else { return Redirect::to("/").into_response() };
     let (params, address) = (Params::from_form(body).await, connection.address().ip());
-    if let Err(wait) = console.throttle.charge(address) {
+    if let Err(wait) = charge_attempt(&console, address) {
         let why = format!("Too many failed logins from your address. Try again in {} s.", wait.as_secs() + 1);
         return form(&console, StatusCode::TOO_MANY_REQUESTS, Some(&why));
     }
@@ -61,7 +65,8 @@ async fn log_in(
     };
     match open_session(&console, SecurityConfig::new(connector, credentials)).await {
         Ok((user, token)) => {
-            console.throttle.refund(address);
+            // Earlier failures stay, or a valid account could hide guesses at another.
+            console.failed_logins.lock().refund(&network_of(address));
             connection.mark_authenticated();
             // The audit log has only the console's address. These lines connect it to the browser's.
             tracing::info!(%address, principal = ?user.principal, "console login");
@@ -78,6 +83,18 @@ async fn log_in(
             }
         }
     }
+}
+
+/// Counts an attempt as failed in advance, so that concurrent attempts are limited too. The error is the time to wait.
+fn charge_attempt(console: &Console, address: IpAddr) -> Result<(), Duration> {
+    let mut failures = console.failed_logins.lock();
+    let network = network_of(address);
+    let now = Instant::now();
+    if let Some(wait) = failures.delay(&network, now) {
+        return Err(wait);
+    }
+    failures.charge(network, now);
+    Ok(())
 }
 
 /// Returns the user, and the token of its new session.

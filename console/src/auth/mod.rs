@@ -2,12 +2,9 @@
 //!
 //! - `login.rs`: the login form, the logout and the cookie.
 //! - `sessions.rs`: the bounded table of sessions.
-//! - `throttle.rs`: the limit on failed logins from one address.
 
 mod login;
 mod sessions;
-mod throttle;
 
 pub use login::{cookie_token, routes};
 pub use sessions::{Session, Sessions};
-pub use throttle::LoginThrottle;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quorate_client::{Client, ConnectError, SecurityConfig};
 use tokio::sync::OnceCell;
 
-use crate::{lock, Console};
+use crate::Console;
 
 /// A session ends after this long without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -47,14 +47,14 @@ impl Session {
 
     /// Keeps the result of an action for the next page. A link carries only its ID, so it cannot forge the text.
     pub fn add_notice(&self, notice: Markup) -> u64 {
-        let (mut notices, id) = (lock(&self.notices), rand::random());
+        let (mut notices, id) = (self.notices.lock(), rand::random());
         notices.truncate(NOTICES_MAX - 1);
         notices.push_front((id, notice));
         id
     }
 
     pub fn take_notice(&self, id: u64) -> Option<Markup> {
-        let mut notices = lock(&self.notices);
+        let mut notices = self.notices.lock();
         let position = notices.iter().position(|(known, _)| *known == id)?;
         notices.remove(position).map(|(_, notice)| notice)
     }
@@ -107,7 +107,7 @@ impl Sessions {
     /// Starts a session, and returns the token for its cookie.
     pub fn insert(&self, client: Client, principal: String) -> String {
         let (session, token, now) = (Session::new(client, Some(principal)), new_token(), Instant::now());
-        let mut entries = lock(&self.logged_in);
+        let mut entries = self.logged_in.lock();
         evict(&mut entries, SESSIONS_PER_PRINCIPAL_MAX, |entry| entry.session.principal == session.principal);
         evict(&mut entries, SESSIONS_MAX, |_| true);
         entries.insert(blake3::hash(token.as_bytes()), Entry { session, expiry: Expiry::new(now) });
@@ -115,17 +115,17 @@ impl Sessions {
     }
 
     pub fn find(&self, token: &str) -> Option<Arc<Session>> {
-        let mut entries = lock(&self.logged_in);
+        let mut entries = self.logged_in.lock();
         let entry = entries.get_mut(&blake3::hash(token.as_bytes()))?;
         entry.expiry.renew(Instant::now()).then(|| Arc::clone(&entry.session))
     }
 
     pub fn remove(&self, session: &Arc<Session>) {
-        lock(&self.logged_in).retain(|_, entry| !Arc::ptr_eq(&entry.session, session));
+        self.logged_in.lock().retain(|_, entry| !Arc::ptr_eq(&entry.session, session));
     }
 
     pub fn drop_expired(&self) {
-        lock(&self.logged_in).retain(|_, entry| entry.expiry.is_valid(Instant::now()));
+        self.logged_in.lock().retain(|_, entry| entry.expiry.is_valid(Instant::now()));
     }
 }
 

@@ -11,7 +11,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use quorate_host::listen::ConnectionInfo;
+use quorate_host::net::accept::ConnectionInfo;
 
 use crate::{auth, Console};
 

@@ -1,12 +1,10 @@
 //! Serves HTTP/1.1 on the console's listener.
 //!
 //! - `guard.rs`: the checks and the headers of every request.
-//! - `visit.rs`: a request with its session, and the adapters that turn pages and actions into routes.
-//! - `params.rs`: the parameters of a path, a query or a form.
+//! - `handlers.rs`: the adapters that turn pages and actions into routes.
 
 mod guard;
-mod params;
-mod visit;
+mod handlers;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +16,10 @@ use axum::{middleware, Router};
 use futures::StreamExt;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_host::listen::{Incoming, MAX_HEADER_BYTES};
+use quorate_host::net::accept::{Incoming, MAX_HEADER_BYTES};
 use tower::ServiceExt;
 
-pub use params::{invalid, query, Params};
-pub use visit::{action, page, preview, Visit};
+pub use handlers::{action, page, preview};
 
 use crate::Console;
 

@@ -4,9 +4,10 @@ use maud::{html, Markup};
 use quorate_client::admin::{AuditChain, AuditRecord};
 use quorate_client::Refusal;
 
-use crate::http::{query, Visit};
+use crate::params::query;
 use crate::view::format::{self, plural};
 use crate::view::{widgets, Page, Tone};
+use crate::visit::Visit;
 
 /// The number of records on one page.
 const PAGE_RECORDS: usize = 100;

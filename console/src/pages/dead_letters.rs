@@ -4,9 +4,9 @@ use maud::{html, Markup};
 use quorate_client::admin::StoredDeadLetter;
 use quorate_client::{Offset, Refusal};
 
-use crate::http::Visit;
 use crate::view::format::{self, plural};
 use crate::view::{widgets, Page};
+use crate::visit::Visit;
 
 /// The number of dead letters on one page.
 const PAGE_LETTERS: usize = 25;

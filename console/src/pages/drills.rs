@@ -10,9 +10,10 @@ use quorate_chaos::drill::library::{Contents, Library};
 use quorate_chaos::drill::report::{Report, Verdict};
 use quorate_client::{Reason, Refusal};
 
-use crate::http::{invalid, Visit};
+use crate::params::invalid;
 use crate::view::format::{self, plural};
 use crate::view::{widgets, Page, Tone};
+use crate::visit::Visit;
 
 /// A report has inline styles. The sandbox keeps it from running a script or acting as the console's origin.
 const REPORT_POLICY: &str = "sandbox; default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";

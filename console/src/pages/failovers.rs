@@ -8,9 +8,9 @@ use quorate_client::{NodeId, PartitionNo, Refusal};
 use quorate_proto::v1::{Failover, FailoverPhase};
 
 use super::{node_name, partition_link};
-use crate::http::Visit;
 use crate::view::format::{self, count, words, NONE};
 use crate::view::{widgets, Page, Tone};
+use crate::visit::Visit;
 
 /// The page covers this many of the newest records.
 const RECORDS_MAX: u32 = 500;

@@ -8,9 +8,9 @@ use quorate_client::admin::{GroupPartition, GroupState, GroupStatus, MemberDescr
 use quorate_client::Refusal;
 
 use super::{partition_link, reset};
-use crate::http::Visit;
 use crate::view::format::{self, count, plural, NONE};
 use crate::view::{widgets, Page, Tone};
+use crate::visit::Visit;
 
 pub const NO_GROUPS: &str = "There are no consumer groups that you may see.";
 

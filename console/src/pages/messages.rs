@@ -3,9 +3,10 @@
 use maud::{html, Markup};
 use quorate_client::{ConsumerRecord, KeyOutcome, Offset, PartitionNo, Refusal, StartAt};
 
-use crate::http::{invalid, query, Visit};
+use crate::params::{invalid, query};
 use crate::view::format::{self, count, NONE};
 use crate::view::{widgets, Page, Tone};
+use crate::visit::Visit;
 
 /// The number of records on one page.
 const PAGE_RECORDS: u64 = 25;

@@ -31,8 +31,9 @@ use axum::Router;
 use maud::{html, Markup};
 use quorate_client::{NodeId, PartitionNo};
 
-use crate::http::{action, page, preview, Visit};
+use crate::http::{action, page, preview};
 use crate::view::format;
+use crate::visit::Visit;
 use crate::Console;
 
 pub fn routes() -> Router<Arc<Console>> {

@@ -4,9 +4,10 @@ use maud::{html, Markup};
 use quorate_client::admin::{NodeDescription, NodeHealth, NodeRole, NodeStatus};
 use quorate_client::Refusal;
 
-use crate::http::{invalid, Visit};
+use crate::params::invalid;
 use crate::view::format::count;
 use crate::view::{widgets, Page, Tone};
+use crate::visit::Visit;
 
 pub async fn list(visit: Visit) -> Result<Page, Refusal> {
     let listed = visit.reader().list_nodes().await?;

@@ -7,11 +7,11 @@ use quorate_client::admin::{NodeDescription, NodeRole};
 use quorate_client::Refusal;
 
 use super::{groups, health, nodes};
-use crate::http::Visit;
 use crate::traffic::{Sample, Traffic};
 use crate::view::chart::{self, Series};
 use crate::view::format::{self, count, NONE};
 use crate::view::{widgets, Page};
+use crate::visit::Visit;
 
 /// The number of groups on the overview.
 const GROUPS_MAX: usize = 5;

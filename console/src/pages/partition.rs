@@ -5,9 +5,9 @@ use quorate_client::admin::{ReplicaDescription, ReplicaState};
 use quorate_client::Refusal;
 
 use super::{health, tiering, topics};
-use crate::http::Visit;
 use crate::view::format::{self, count, NONE};
 use crate::view::{widgets, Page};
+use crate::visit::Visit;
 
 pub async fn show(visit: Visit) -> Result<Page, Refusal> {
     let (topic, number, reader) = (visit.topic()?, visit.partition()?, visit.reader());

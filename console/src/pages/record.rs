@@ -7,8 +7,8 @@ use quorate_client::{
 use quorate_proto::groups::TRACE_EVENTS_MAX;
 
 use super::{messages, node_name};
-use crate::http::Visit;
 use crate::view::{format, widgets, Page, Tone};
+use crate::visit::Visit;
 
 /// The page shows this many bytes of the value.
 const VALUE_BYTES: usize = 64 << 10;

@@ -4,9 +4,10 @@ use maud::{html, Markup};
 use quorate_client::admin::{GroupDescription, GroupResetReport, ResetTarget};
 use quorate_client::{Offset, Refusal, StartAt};
 
-use crate::http::{invalid, Visit};
+use crate::params::invalid;
 use crate::view::format::{self, count, plural, NONE};
 use crate::view::{widgets, Page, Tone};
+use crate::visit::Visit;
 
 pub fn form(visit: &Visit, group: &GroupDescription) -> Markup {
     let topics: Vec<_> = group.topics.iter().map(|topic| (topic.topic.as_str(), format::topic(&topic.topic))).collect();

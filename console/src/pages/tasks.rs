@@ -4,8 +4,8 @@ use maud::{html, Markup};
 use quorate_client::admin::{TaskDescription, TaskState};
 use quorate_client::Refusal;
 
-use crate::http::Visit;
 use crate::view::{format, widgets, Page, Tone};
+use crate::visit::Visit;
 
 /// The page shows this many of the newest tasks.
 const TASKS_MAX: u32 = 200;

@@ -9,9 +9,9 @@ use quorate_client::admin::{
 use quorate_client::Refusal;
 
 use super::{partition_link, tiering};
-use crate::http::Visit;
 use crate::view::format::{self, count, plural, NONE};
 use crate::view::{widgets, Page, Tone};
+use crate::visit::Visit;
 
 pub async fn list(visit: Visit) -> Result<Page, Refusal> {
     let mut topics = visit.reader().list_topics().await?.topics;

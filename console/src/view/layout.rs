@@ -3,7 +3,7 @@
 use maud::{html, Markup, DOCTYPE};
 
 use super::{widgets, Page};
-use crate::http::Visit;
+use crate::visit::Visit;
 
 /// The navigation: path, title, and the outline of an icon on a grid of 16 × 16.
 const SECTIONS: [(&str, &str, &str); 9] = [

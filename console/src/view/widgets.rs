@@ -4,7 +4,7 @@ use maud::{html, Markup};
 use quorate_client::Refusal;
 
 use super::{format, Tone};
-use crate::http::Visit;
+use crate::visit::Visit;
 
 pub fn card(title: &str, content: &Markup) -> Markup {
     html! { section.card { h2 { (title) } (content) } }

@@ -10,7 +10,7 @@ use quorate_proto::groups::truncate;
 use quorate_proto::refusal::{Reason, Refusal};
 use tokio::sync::watch;
 
-use super::login::{not_ready, Login};
+use super::login::{not_ready, Login, Method};
 use super::Enforcer;
 
 /// A call remembers this many granted rights. Beyond that, any change of the policy ends it, and the client retries.
@@ -19,23 +19,6 @@ const GRANTS_MAX: usize = 256;
 const OPERATION_MAX: usize = 100;
 /// A token is checked at least this often, because its key can be withdrawn and the wall clock can jump.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How a caller has authenticated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Method {
-    /// Not at all, because the cluster has no TLS.
-    Anonymous,
-    /// By a client certificate.
-    Certificate,
-    /// By a user name and a password.
-    Password,
-    /// By a JSON Web Token.
-    Jwt,
-    /// The caller is a data node that acts for itself.
-    DataNode,
-    /// A data node has authenticated the caller, and forwards its call.
-    Forwarded,
-}
 
 /// Who makes a call, and what it may do. Every request that has passed the layer has one in its extensions. Clones are
 /// cheap, and share what has been granted.

@@ -10,10 +10,9 @@ use std::sync::Arc;
 use quorate_proto::refusal::{Reason, Refusal};
 use tonic::codegen::http::HeaderValue;
 
-use super::layer::certificate_holder;
-use super::login::{not_ready, Login};
+use super::login::{certificate_holder, not_ready, Login};
 use super::{Access, Security};
-use crate::listen::ConnectionInfo;
+use crate::net::accept::ConnectionInfo;
 
 /// Its value is [`DATA_NODE`], or the client's address and principal with a space between them.
 pub(super) const HEADER: &str = "quorate-forwarded-for";

@@ -16,8 +16,9 @@ use tonic::codegen::http::{header, HeaderMap, Request, Response};
 use tonic::Status;
 use tower::{Layer, Service};
 
+use super::login::certificate_holder;
 use super::{forwarded, Access, Security};
-use crate::listen::ConnectionInfo;
+use crate::net::accept::ConnectionInfo;
 
 /// What a call needs before it reaches its handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,15 +103,6 @@ impl SecurityLayer {
         if let Some(enforcer) = self.security.0.as_ref().filter(|_| refusal.reason != Reason::Busy) {
             enforcer.denials.report(&certificate_holder(connection), connection.address(), path, refusal);
         }
-    }
-}
-
-/// A user is named as its principal, so that a search of the audit log finds it.
-pub(super) fn certificate_holder(connection: &ConnectionInfo) -> String {
-    match connection.certificate().map(|certificate| &certificate.identity.subject) {
-        Ok(Subject::User(name)) => name.to_string(),
-        Ok(other) => other.to_string(),
-        Err(_) => super::login::UNKNOWN.to_owned(),
     }
 }
 

@@ -14,11 +14,10 @@ use quorate_tls::{PeerCertificate, Subject};
 use tokio::sync::Semaphore;
 use tonic::codegen::http::HeaderValue;
 
-use super::access::Method;
 use super::jwt::JwtVerifier;
 use super::password;
 use super::throttle::{network_of, Throttle};
-use crate::listen::ConnectionInfo;
+use crate::net::accept::ConnectionInfo;
 
 /// This many passwords or tokens are verified at once, which bounds the CPU that strangers can use.
 const CONCURRENT_VERIFICATIONS: usize = 2;
@@ -284,4 +283,30 @@ fn malformed() -> Refusal {
 pub(super) fn not_ready() -> Refusal {
     let what = "the server has not received the users and ACLs from the observers yet";
     Refusal::new(Reason::Busy, what, "access control", "retry after the given delay").retry_after(NOT_READY_DELAY)
+}
+
+/// How a caller has authenticated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Method {
+    /// Not at all, because the cluster has no TLS.
+    Anonymous,
+    /// By a client certificate.
+    Certificate,
+    /// By a user name and a password.
+    Password,
+    /// By a JSON Web Token.
+    Jwt,
+    /// The caller is a data node that acts for itself.
+    DataNode,
+    /// A data node has authenticated the caller, and forwards its call.
+    Forwarded,
+}
+
+/// A user is named as its principal, so that a search of the audit log finds it.
+pub(super) fn certificate_holder(connection: &ConnectionInfo) -> String {
+    match connection.certificate().map(|certificate| &certificate.identity.subject) {
+        Ok(Subject::User(name)) => name.to_string(),
+        Ok(other) => other.to_string(),
+        Err(_) => super::login::UNKNOWN.to_owned(),
+    }
 }

@@ -24,7 +24,7 @@ mod layer;
 mod login;
 mod password;
 mod sasl;
-mod throttle;
+pub mod throttle;
 
 #[cfg(test)]
 mod tests;
@@ -37,15 +37,16 @@ use quorate_proto::v1::AuditRecord;
 use tokio::sync::{mpsc, watch};
 use tonic::codegen::http::HeaderValue;
 
-pub use access::{Access, Method};
+pub use access::Access;
 pub use denials::Denial;
 pub use forwarded::Forwarded;
 pub use jwt::JwtSettings;
 pub use layer::{Requirement, SecurityLayer, SecurityService};
+pub use login::Method;
 pub use password::derive_verifiers;
 pub use sasl::{SaslExchange, SaslMechanism, SaslStep};
 
-use crate::listen::ConnectionInfo;
+use crate::net::accept::ConnectionInfo;
 use denials::Denials;
 use login::Logins;
 

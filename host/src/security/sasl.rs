@@ -13,7 +13,7 @@ use quorate_proto::refusal::Refusal;
 use super::login::{not_ready, unauthenticated, wrong_password, Login, UNKNOWN};
 use super::password::{ITERATIONS, SALT_LEN};
 use super::{Access, Enforcer, Security};
-use crate::listen::ConnectionInfo;
+use crate::net::accept::ConnectionInfo;
 
 /// The call's name in the audit log.
 const OPERATION: &str = "kafka.SaslAuthenticate";

@@ -10,7 +10,7 @@ const KEYS_MAX: usize = 10_000;
 
 /// A token bucket per key, stored as the time at which it is full again.
 #[derive(Debug)]
-pub(super) struct Throttle<K> {
+pub struct Throttle<K> {
     burst: u32,
     interval: Duration,
     full_at: HashMap<K, Instant>,
@@ -18,18 +18,18 @@ pub(super) struct Throttle<K> {
 
 impl<K: Eq + Hash> Throttle<K> {
     /// Allows `burst` events in a row, and then one per `interval`.
-    pub(super) fn new((burst, interval): (u32, Duration)) -> Self {
+    pub fn new((burst, interval): (u32, Duration)) -> Self {
         Self { burst, interval, full_at: HashMap::new() }
     }
 
     /// How long until the next event is allowed. `None` if it is allowed now.
-    pub(super) fn delay(&self, key: &K, now: Instant) -> Option<Duration> {
+    pub fn delay(&self, key: &K, now: Instant) -> Option<Duration> {
         let debt = self.full_at.get(key)?.saturating_duration_since(now);
         debt.checked_sub(self.interval * (self.burst - 1)).filter(|delay| !delay.is_zero())
     }
 
     /// Counts an event.
-    pub(super) fn charge(&mut self, key: K, now: Instant) {
+    pub fn charge(&mut self, key: K, now: Instant) {
         if self.full_at.len() >= KEYS_MAX {
             // Forget the half that is closest to a full bucket.
             let mut times: Vec<_> = self.full_at.values().copied().collect();
@@ -39,10 +39,17 @@ impl<K: Eq + Hash> Throttle<K> {
         let full_at = self.full_at.entry(key).or_insert(now);
         *full_at = now.max(*full_at) + self.interval;
     }
+
+    /// Takes back one event that was charged in advance.
+    pub fn refund(&mut self, key: &K) {
+        if let Some(full_at) = self.full_at.get_mut(key) {
+            *full_at = full_at.checked_sub(self.interval).unwrap_or(*full_at);
+        }
+    }
 }
 
 /// The unit in which addresses are throttled. One host usually has a whole IPv6 /64.
-pub(super) fn network_of(address: IpAddr) -> IpAddr {
+pub fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
         address => address,

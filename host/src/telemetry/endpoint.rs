@@ -17,7 +17,7 @@ use quorate_proto::access::{Resource, Right};
 use quorate_proto::refusal::{Reason, Refusal};
 
 use super::probes;
-use crate::listen::{ConnectionInfo, Incoming, MAX_HEADER_BYTES};
+use crate::net::accept::{ConnectionInfo, Incoming, MAX_HEADER_BYTES};
 use crate::security::Security;
 
 /// A scrape must finish within this time.

@@ -24,7 +24,7 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::listen::{self, ListenError};
+use crate::net::accept::{self, ListenError};
 use crate::security::Security;
 use rate_limit::RateLimitedFormat;
 
@@ -183,7 +183,7 @@ pub fn serve_metrics(
     tls: Option<&NodeTls>,
     security: Security,
 ) -> Result<SocketAddr, TelemetryError> {
-    let (bound, incoming) = listen::incoming(listen::Purpose::Metrics, address, tls)?;
+    let (bound, incoming) = accept::incoming(accept::Purpose::Metrics, address, tls)?;
     let failed = |error: &dyn std::fmt::Display| TelemetryError::Metrics(error.to_string());
     let recorder = PrometheusBuilder::new()
         .set_buckets(&SECONDS)

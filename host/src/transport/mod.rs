@@ -186,7 +186,7 @@ pub fn server() -> tonic::transport::Server {
         .initial_stream_window_size(dial::PEER_WINDOW)
         .initial_connection_window_size(dial::PEER_WINDOW)
         .max_frame_size(Some(1 << 20))
-        .http2_max_header_list_size(crate::listen::MAX_HEADER_BYTES)
+        .http2_max_header_list_size(crate::net::accept::MAX_HEADER_BYTES)
         .http2_keepalive_interval(Some(dial::KEEP_ALIVE))
         .http2_keepalive_timeout(Some(dial::KEEP_ALIVE_TIMEOUT))
 }

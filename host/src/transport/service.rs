@@ -18,7 +18,7 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{codec, snapshot, Envelopes, PeerSink, SnapshotStaging, TransportConfig, MESSAGE_LIMIT};
-use crate::listen::ConnectionInfo;
+use crate::net::accept::ConnectionInfo;
 
 /// Interval at which a backpressured bulk stream polls the sink.
 const BACKPRESSURE_POLL: Duration = Duration::from_millis(1);

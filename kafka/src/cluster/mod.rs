@@ -27,7 +27,6 @@ use tonic_health::pb::{health_client::HealthClient, HealthCheckRequest};
 pub(crate) use routes::{leader_epoch, short_name, Endpoint, Leader, Routes, Topic};
 
 use crate::error::is_transient;
-use crate::lock;
 
 /// A call is retried for this long. Kafka clients then retry their request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,7 +64,7 @@ impl Cluster {
     pub fn start(config: &ServerConfig, tls: Option<NodeTls>) -> Arc<Self> {
         let cluster = Arc::new(Self {
             node: config.node(),
-            namespace: config.kafka_namespace.clone(),
+            namespace: config.kafka.namespace.clone(),
             observers: config.observers.clone(),
             tls,
             tables: Mutex::default(),
@@ -80,7 +79,7 @@ impl Cluster {
                     if let Err(refusal) = cluster.watch_routes(&observer, &cluster_id).await {
                         tracing::debug!(observer = observer.id, %refusal, "the stream of routes has ended");
                     }
-                    lock(&cluster.tables).remove(&observer.id);
+                    cluster.tables.lock().remove(&observer.id);
                     sleep(WATCH_DELAY).await;
                 }
             });
@@ -100,7 +99,7 @@ impl Cluster {
         let mut table = Routes::default();
         while let Some(update) = stream.message().await.map_err(refusal_of)? {
             table.apply(update, &self.namespace);
-            let mut tables = lock(&self.tables);
+            let mut tables = self.tables.lock();
             tables.insert(observer.id, Arc::new(table.clone()));
             let newest = tables.iter().max_by_key(|(id, table)| (table.version, **id == observer.id));
             self.routes.send_replace(newest.map(|(_, table)| Arc::clone(table)).unwrap_or_default());
@@ -214,7 +213,7 @@ impl Cluster {
 
     /// A channel reconnects by itself, so it is replaced only when its address changes.
     async fn channel(&self, role: Role, id: NodeId, address: &str) -> Result<Channel, Refusal> {
-        if let Some((_, channel)) = lock(&self.channels).get(&(role, id)).filter(|(known, _)| known == address) {
+        if let Some((_, channel)) = self.channels.lock().get(&(role, id)).filter(|(known, _)| known == address) {
             return Ok(channel.clone());
         }
         let dialled = match role {
@@ -223,7 +222,7 @@ impl Cluster {
         };
         let channel =
             dialled.map_err(|error| Refusal::new(Reason::Unreachable, error.to_string(), address, "retry"))?;
-        lock(&self.channels).insert((role, id), (address.to_owned(), channel.clone()));
+        self.channels.lock().insert((role, id), (address.to_owned(), channel.clone()));
         Ok(channel)
     }
 }

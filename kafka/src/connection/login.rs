@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kafka_protocol::messages::SaslHandshakeResponse;
 use kafka_protocol::ResponseError;
-use quorate_host::listen::ConnectionInfo;
+use quorate_host::net::accept::ConnectionInfo;
 use quorate_host::security::{Access, SaslExchange, SaslMechanism, SaslStep, Security};
 use quorate_proto::refusal::{Reason, Refusal};
 

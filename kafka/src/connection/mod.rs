@@ -22,7 +22,7 @@ use futures::future::BoxFuture;
 use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse};
 use kafka_protocol::ResponseError;
 use parking_lot::Mutex;
-use quorate_host::listen::Accepted;
+use quorate_host::net::accept::Accepted;
 use quorate_proto::refusal::Reason;
 use quorate_server::broker::{Caller, REQUEST_OVERHEAD};
 use quorate_server::limits::{BytePermit, ByteSemaphore, Connection};
@@ -31,7 +31,6 @@ use tokio::sync::mpsc;
 use tokio::time::{timeout, Instant};
 
 use crate::call::{Call, Listener};
-use crate::lock;
 use crate::produce::Producers;
 use crate::wire::{self, BadRequest, Body, Request};
 use dispatch::Response;
@@ -135,7 +134,7 @@ pub(crate) async fn serve(stream: Accepted, listener: Arc<Listener>) {
 /// Logs at most one warning in each [`LOG_INTERVAL`], because anybody who can connect can cause one.
 fn log_closed(client: SocketAddr, close: &Close) {
     static LAST_WARNING: Mutex<Option<Instant>> = Mutex::new(None);
-    let mut last = lock(&LAST_WARNING);
+    let mut last = LAST_WARNING.lock();
     if last.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
         return tracing::debug!(%client, "closed a Kafka connection: {close}");
     }

@@ -18,7 +18,6 @@ use super::lease::Lease;
 use super::membership::{Member, Membership};
 use crate::cluster::{Cluster, Topic};
 use crate::error::KafkaError;
-use crate::lock;
 use crate::wire::consumer::assigned_partitions;
 
 /// The resolution of session and rebalance timeouts.
@@ -130,17 +129,17 @@ impl Coordinator {
     async fn evacuate_on_drain(self: Arc<Self>, mut draining: watch::Receiver<bool>) {
         let _ = draining.wait_for(|draining| *draining).await;
         {
-            let mut groups = lock(&self.groups);
+            let mut groups = self.groups.lock();
             self.is_stopping.store(true, Ordering::Relaxed);
             groups.values_mut().for_each(|group| group.membership.evacuate());
         }
-        while lock(&self.groups).values().any(|group| !group.membership.members().is_empty()) {
+        while self.groups.lock().values().any(|group| !group.membership.members().is_empty()) {
             tokio::time::sleep(TICK).await;
         }
     }
 
     fn tick(&self) {
-        let mut groups = lock(&self.groups);
+        let mut groups = self.groups.lock();
         groups.retain(|name, group| {
             group.membership.tick(Instant::now());
             for lease in group.take_unused_leases(name, &self.cluster) {
@@ -156,7 +155,7 @@ impl Coordinator {
 
     /// Reads a group's members. `None` if it has none on this node.
     pub fn inspect<T>(&self, name: &GroupName, read: impl FnOnce(&Membership) -> T) -> Option<T> {
-        let groups = lock(&self.groups);
+        let groups = self.groups.lock();
         groups.get(name).map(|group| &group.membership).filter(|found| !found.members().is_empty()).map(read)
     }
 
@@ -194,13 +193,13 @@ impl Coordinator {
     }
 
     pub(super) fn existing_lease(&self, name: &GroupName, topic: &Topic) -> Option<Arc<Lease>> {
-        lock(&self.groups).get(name)?.leases.get(&topic.id).cloned()
+        self.groups.lock().get(name)?.leases.get(&topic.id).cloned()
     }
 
     /// Releases the leases that are no longer needed, and waits for that. A group can then be reset, deleted or joined by
     /// native members as soon as its last Kafka client has its response.
     pub(super) async fn release_unused(&self, name: &GroupName) {
-        let unused = lock(&self.groups).get_mut(name).map(|group| group.take_unused_leases(name, &self.cluster));
+        let unused = self.groups.lock().get_mut(name).map(|group| group.take_unused_leases(name, &self.cluster));
         // Separate tasks finish the release even if the client disconnects.
         join_all(unused.into_iter().flatten().map(|lease| tokio::spawn(lease.release()))).await;
     }
@@ -211,7 +210,7 @@ impl Coordinator {
 
     /// A group that stays empty is removed by the next tick.
     fn with_group<T>(&self, name: &GroupName, change: impl FnOnce(&mut Group) -> T) -> Result<T, KafkaError> {
-        let mut groups = lock(&self.groups);
+        let mut groups = self.groups.lock();
         if self.is_stopping.load(Ordering::Relaxed) && !groups.contains_key(name) {
             return Err(ResponseError::NotCoordinator.into());
         }

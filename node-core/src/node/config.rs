@@ -12,7 +12,6 @@ use quorate_proto::control::{Hello, Shard};
 use quorate_proto::ids::{NodeId, RaftGroupId};
 use quorate_proto::limits::{IN_MEMORY_KEY_WINDOWS, KEYS_IN_MEMORY, NODE_KEYS_MAX};
 
-use crate::node::tiering::TieringLimits;
 use crate::partition::KeyBlock;
 
 /// The configuration of a data node's core.
@@ -181,4 +180,28 @@ pub struct StateMachineImage {
     pub key_blocks: Vec<Arc<KeyBlock>>,
     /// The key runs of the entries up to the checkpoint, oldest first.
     pub key_runs: Vec<Bytes>,
+}
+
+/// The intervals and sizes of tiered storage.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TieringLimits {
+    /// A segment is sealed once its first record is this old. Group offsets reach the bucket at the same interval.
+    pub roll_interval: Duration,
+    /// The delay after a failed upload.
+    pub retry_delay: Duration,
+    /// A leader looks for orphaned and missing objects when it takes over, and then at this interval.
+    pub sweep_interval: Duration,
+    /// The number of segments in a page.
+    pub page_segments: usize,
+}
+
+impl Default for TieringLimits {
+    fn default() -> Self {
+        Self {
+            roll_interval: Duration::from_secs(300),
+            retry_delay: Duration::from_secs(2),
+            sweep_interval: Duration::from_secs(3_600),
+            page_segments: 128,
+        }
+    }
 }

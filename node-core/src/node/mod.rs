@@ -54,7 +54,7 @@ mod time;
 mod wal_health;
 
 pub use self::core::NodeCore;
-pub use config::{NodeConfig, NodeLimits, StateMachineImage};
+pub use config::{NodeConfig, NodeLimits, StateMachineImage, TieringLimits};
 pub use effect::NodeEffect;
 pub use event::NodeEvent;
 pub use hosting::initial_members;

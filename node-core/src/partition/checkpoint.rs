@@ -18,10 +18,7 @@ use super::expiry::ExpiryClock;
 use super::key_window::{BlockName, KeyBlock, KeyWindow, SavedWindow};
 use super::outcome::{BatchResult, OutcomeRange};
 use super::producers::{Owner, Producer, Producers};
-use super::{Digest, OffsetStore, Partition, PartitionLimits, RestoreError};
-
-/// The version of `PartitionState` that this software writes, and the newest that it reads.
-pub(super) const SCHEMA: u32 = 1;
+use super::{Digest, OffsetStore, Partition, PartitionLimits, RestoreError, SCHEMA};
 
 impl Partition {
     /// The state without the key window. A restore also needs the key runs from [`Partition::key_runs_from`] to the

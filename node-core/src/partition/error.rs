@@ -49,7 +49,7 @@ pub enum ApplyError {
 pub enum RestoreError {
     /// Written by a newer version.
     #[error("partition state has schema {0}; this software reads up to {supported}: use a newer version",
-        supported = super::checkpoint::SCHEMA)]
+        supported = super::SCHEMA)]
     Newer(u32),
     /// The state cannot be decoded.
     #[error("partition state damaged: {0}")]

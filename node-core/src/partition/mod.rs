@@ -325,5 +325,8 @@ impl Partition {
     }
 }
 
+/// The version of `PartitionState` that this software writes, and the newest that it reads.
+const SCHEMA: u32 = 1;
+
 #[cfg(test)]
 mod tests;

@@ -5,12 +5,11 @@ use quorate_consensus::effect::{Note, PersistWrite};
 use quorate_consensus::envelope::{Envelope, TrafficClass};
 use quorate_consensus::space::BallastAction;
 use quorate_proto::control::{DiskSpace, LastHeard, LogIntegrity, SessionDown};
-use quorate_proto::ids::{DirectoryVersion, Incarnation, LogIndex, NodeId, Term, Ticket};
+use quorate_proto::groups::GroupName;
+use quorate_proto::ids::{DirectoryVersion, Incarnation, LogIndex, NodeId, PartitionNo, Term, Ticket};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1;
-
-use super::groups::GroupEvent;
 
 /// A command for the observer's shell.
 #[derive(Debug)]
@@ -113,4 +112,49 @@ pub enum ObserverEffect {
     Ballast(BallastAction),
     /// An event for logs, metrics and the simulator's coverage.
     Note(Note),
+}
+
+/// A change of a group's members, for logs and metrics. Only the observer leader reports it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupEvent {
+    /// The group.
+    pub group: GroupName,
+    /// The member's name.
+    pub member: String,
+    /// What happened.
+    pub kind: GroupEventKind,
+}
+
+/// What happened to a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupEventKind {
+    /// It joined.
+    Joined,
+    /// It was removed.
+    Removed(RemovalCause),
+    /// It did not release this partition within its revoke timeout, so the partition moves without a release.
+    RevokeTimedOut(PartitionNo),
+}
+
+/// Why a member was removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RemovalCause {
+    /// It closed its stream, or its process exited.
+    StreamClosed,
+    /// It sent no heartbeat for the session timeout.
+    SessionTimeout,
+    /// Its topic was deleted.
+    TopicDeleted,
+}
+
+impl RemovalCause {
+    /// The cause as a metric label.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::StreamClosed => "stream_closed",
+            Self::SessionTimeout => "session_timeout",
+            Self::TopicDeleted => "topic_deleted",
+        }
+    }
 }

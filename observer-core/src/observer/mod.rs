@@ -40,6 +40,7 @@ mod health;
 mod log;
 mod nodes;
 mod outages;
+mod plan_token;
 mod time;
 
 pub use self::config::{observer_of, replica_of, Balancing, ObserverConfig, StartError, SNAPSHOT_ENTRIES};
@@ -48,9 +49,8 @@ pub use admin::accept_time::TimePlan;
 pub use admin::break_glass::BreakGlassPlan;
 pub use admin::rebuild::RebuildPlan;
 pub use admin::topics::DeletionPlan;
-pub use effect::ObserverEffect;
+pub use effect::{GroupEvent, GroupEventKind, ObserverEffect, RemovalCause};
 pub use event::ObserverEvent;
-pub use groups::{GroupEvent, GroupEventKind, RemovalCause};
 
 #[cfg(test)]
 mod tests;

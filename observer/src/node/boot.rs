@@ -221,7 +221,7 @@ fn build_core(
     let mut core_config = core_of::ObserverConfig::new(config.cluster(), me, members, rand::random());
     core_config.timing = config.timing();
     core_config.snapshot_entries = config.snapshot_entries;
-    core_config.space_thresholds = config.space_thresholds();
+    core_config.space_thresholds = config.disk;
     core_config.disk = data_dir.identity().disk;
     core_config.initial_admin = config.initial_admin();
     core_config.balancing = config.balancing();

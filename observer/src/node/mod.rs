@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use quorate_host::config::{EffectiveConfig, LoadedConfig};
 use quorate_host::event_loop;
-use quorate_host::listen;
+use quorate_host::net::accept;
 use quorate_host::signals;
 use quorate_host::space::raise_open_file_limit;
 use quorate_host::telemetry::{self, LogTarget};
@@ -84,8 +84,8 @@ async fn run(
     on_start: impl FnOnce(Option<NodeTls>) -> Result<(), ObserverError>,
 ) -> Result<ExitAction, ObserverError> {
     let (tls, security) = (config.load_tls()?.log_warnings(), config.load_security()?);
-    let (_, clients) = listen::incoming(listen::Purpose::Clients, config.listen, tls.as_ref())?;
-    let (_, peers) = listen::incoming(listen::Purpose::Peers, config.peer_listen, tls.as_ref())?;
+    let (_, clients) = accept::incoming(accept::Purpose::Clients, config.listen, tls.as_ref())?;
+    let (_, peers) = accept::incoming(accept::Purpose::Peers, config.peer_listen, tls.as_ref())?;
     if let Some(address) = config.metrics_listen {
         telemetry::serve_metrics(address, tls.as_ref(), security.clone())?;
         telemetry::describe(metrics::METRICS);

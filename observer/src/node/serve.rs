@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_host::event_loop::MailboxSender;
-use quorate_host::listen::Incoming;
+use quorate_host::net::accept::Incoming;
 use quorate_host::security::Security;
 use quorate_host::transport::{peer_server, server, InMemorySnapshots, PeerSink, TransportConfig};
 use quorate_proto::v1::admin_server::AdminServer;

@@ -1,6 +1,7 @@
 //! The `Directory` and `Admin` services. Every observer answers reads and pushes routes. Only the leader makes changes.
 
 use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_host::config::EffectiveConfig;
@@ -15,14 +16,12 @@ use quorate_proto::status::status;
 use quorate_proto::v1;
 use quorate_proto::v1::admin_server::{Admin, AdminServer};
 use quorate_proto::v1::directory_server::{Directory, DirectoryServer};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, Mutex};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request as Call, Response, Status};
 
-use super::{
-    audit, describe, explain, scaling, split, tasks, CoreHandle, Request, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES,
-};
+use super::{audit, describe, explain, split, tasks, CoreHandle, Request, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES};
 use crate::client_version::ADMIN_TOOL_HEADER;
 use crate::routes::{ClientInfo, RouteFilter, PROTOCOL_VERSION};
 
@@ -36,14 +35,14 @@ const DEFAULT_TASK_LIMIT: u32 = 100;
 pub struct DirectoryService {
     pub(super) core: CoreHandle,
     config: EffectiveConfig,
-    pub(super) previews: scaling::PreviewLock,
+    pub(super) previews: PreviewLock,
 }
 
 impl DirectoryService {
     /// Creates both servers, for a tonic router.
     #[must_use]
     pub fn servers(core: CoreHandle, config: EffectiveConfig) -> (DirectoryServer<Self>, AdminServer<Self>) {
-        let service = Self { core, config, previews: scaling::PreviewLock::default() };
+        let service = Self { core, config, previews: PreviewLock::default() };
         let directory = DirectoryServer::new(service.clone());
         let admin = AdminServer::new(service);
         (
@@ -489,3 +488,6 @@ impl Admin for DirectoryService {
         self.task(&access, id).await.map(Response::new).map_err(status)
     }
 }
+
+/// Admits one preview at a time. A preview of thousands of partitions takes a CPU for about a second.
+pub(super) type PreviewLock = Arc<Mutex<()>>;

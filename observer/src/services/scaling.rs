@@ -8,13 +8,9 @@ use quorate_observer_core::balance::Preview;
 use quorate_observer_core::observer::event::AdminRequest;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
-use tokio::sync::Mutex;
 
 use super::directory::parse_operation_id;
 use super::{tasks, DirectoryService};
-
-/// Admits one preview at a time. A preview of thousands of partitions takes a CPU for about a second.
-pub(super) type PreviewLock = Arc<Mutex<()>>;
 
 impl DirectoryService {
     /// Removes the nodes `remove`, or rebalances if there are none. A task begins only if its preview succeeds.

@@ -4,7 +4,7 @@
 
 use std::pin::Pin;
 
-use quorate_host::listen::ConnectionInfo;
+use quorate_host::net::accept::ConnectionInfo;
 use quorate_host::tls::{Identity, Subject};
 use quorate_observer_core::observer::ObserverEvent;
 use quorate_proto::control::SessionUp;

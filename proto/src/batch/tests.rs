@@ -332,7 +332,7 @@ fn the_encoding_matches_format_version_1() {
     };
     let batch = batch_of(&[one], BatchOptions::default());
     let hex: String = batch.iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(hex, include_str!("released_v1.hex").split_whitespace().collect::<String>());
+    assert_eq!(hex, include_str!("golden_v1.hex").split_whitespace().collect::<String>());
 }
 
 proptest! {

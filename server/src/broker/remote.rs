@@ -9,9 +9,9 @@ use quorate_proto::time::LogTime;
 
 use super::refusals::store_unavailable;
 use super::Broker;
+use crate::object_store::raise_damage_alarm;
 use crate::read::catch_up::{BatchRead, ReadLimit};
 use crate::read::partition_view::PartitionView;
-use crate::tiering::raise_damage_alarm;
 
 impl Broker {
     /// Reads from `offset` on, or without a `limit` only one batch. `None`: retention has deleted the record.

@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 
 use quorate_host::config::{Setting, Source};
 use quorate_host::memory::{memory_limit, MemoryLimit};
+use serde::{Deserialize, Serialize};
 
 use super::ServerConfig;
 
@@ -18,6 +19,28 @@ const MIN_MEMORY: u64 = 2 * GIB;
 /// Read once, so that all budgets of a process agree.
 static DETECTED: LazyLock<MemoryLimit> =
     LazyLock::new(|| memory_limit().unwrap_or(MemoryLimit { bytes: MIN_MEMORY, origin: "assumed" }));
+
+/// The table `[memory]`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct MemoryConfig {
+    /// The memory from which the unset budgets are derived. Default: the host's, or the control group's limit.
+    pub bytes: Option<u64>,
+    /// Bytes of publishes, from all connections, that wait for the core. Large requests that are still being received
+    /// get as much again. At the limit, sockets pause for up to 300 ms, and then requests are refused with `BUSY`.
+    pub queued_request_max_bytes: Option<u64>,
+    /// Bytes of unsent fetch responses on all connections. Responses get smaller as the limit is approached. Batches
+    /// too large for that get as much again. When that is used up too, connections that have read nothing for 1 s are
+    /// closed.
+    pub unsent_response_max_bytes: Option<u64>,
+    /// Total size of the tail caches, which keep the newest records of each led partition in memory.
+    pub tail_cache_bytes: Option<u64>,
+    /// Size of the block cache for catch-up reads. Each MiB serves about ten readers. With more readers, or with
+    /// records above 64 KiB, blocks are read more than once.
+    pub catch_up_cache_bytes: Option<u64>,
+    /// Bytes that may be queued for the storage thread before publishes are refused with `BUSY`.
+    pub storage_queue_bytes: Option<u64>,
+}
 
 /// The budgets in effect. [`ServerConfig`] documents each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,17 +62,17 @@ pub struct MemoryBudgets {
 
 impl MemoryBudgets {
     pub(super) fn of(config: &ServerConfig) -> Self {
-        let limit = config.memory_bytes.map_or_else(|| *DETECTED, |bytes| MemoryLimit { bytes, origin: "configured" });
+        let limit = config.memory.bytes.map_or_else(|| *DETECTED, |bytes| MemoryLimit { bytes, origin: "configured" });
         // A host reports a little less than its nominal size, so round to the nearest GiB.
         let gibibytes = limit.bytes.max(MIN_MEMORY).saturating_add(GIB / 2) / GIB;
         let share = |configured: Option<u64>, per_gibibyte: u64| configured.unwrap_or(gibibytes * per_gibibyte);
         Self {
             limit,
-            queued_request_max_bytes: share(config.queued_request_max_bytes, 4 * MIB),
-            unsent_response_max_bytes: share(config.unsent_response_max_bytes, 8 * MIB),
-            tail_cache_bytes: share(config.tail_cache_bytes, 8 * MIB),
-            catch_up_cache_bytes: share(config.catch_up_cache_bytes, 16 * MIB),
-            storage_queue_bytes: share(config.storage_queue_bytes, 8 * MIB),
+            queued_request_max_bytes: share(config.memory.queued_request_max_bytes, 4 * MIB),
+            unsent_response_max_bytes: share(config.memory.unsent_response_max_bytes, 8 * MIB),
+            tail_cache_bytes: share(config.memory.tail_cache_bytes, 8 * MIB),
+            catch_up_cache_bytes: share(config.memory.catch_up_cache_bytes, 16 * MIB),
+            storage_queue_bytes: share(config.memory.storage_queue_bytes, 8 * MIB),
             node_keys_max: share(config.node_keys_max, 25_000_000),
         }
     }
@@ -59,12 +82,12 @@ impl MemoryBudgets {
         let source = format!("{:.1} GiB of {} memory", self.limit.bytes as f64 / GIB as f64, self.limit.origin);
         for setting in settings.iter_mut().filter(|setting| setting.value.is_none()) {
             let value = match setting.key.as_str() {
-                "memory_bytes" => self.limit.bytes,
-                "queued_request_max_bytes" => self.queued_request_max_bytes,
-                "unsent_response_max_bytes" => self.unsent_response_max_bytes,
-                "tail_cache_bytes" => self.tail_cache_bytes,
-                "catch_up_cache_bytes" => self.catch_up_cache_bytes,
-                "storage_queue_bytes" => self.storage_queue_bytes,
+                "memory.bytes" => self.limit.bytes,
+                "memory.queued_request_max_bytes" => self.queued_request_max_bytes,
+                "memory.unsent_response_max_bytes" => self.unsent_response_max_bytes,
+                "memory.tail_cache_bytes" => self.tail_cache_bytes,
+                "memory.catch_up_cache_bytes" => self.catch_up_cache_bytes,
+                "memory.storage_queue_bytes" => self.storage_queue_bytes,
                 "node_keys_max" => self.node_keys_max,
                 _ => continue,
             };
@@ -79,7 +102,10 @@ mod tests {
 
     #[test]
     fn budgets_follow_the_memory_unless_they_are_configured() {
-        let with = |bytes| ServerConfig { memory_bytes: Some(bytes), tail_cache_bytes: Some(7), ..Default::default() };
+        let with = |bytes| ServerConfig {
+            memory: MemoryConfig { bytes: Some(bytes), tail_cache_bytes: Some(7), ..Default::default() },
+            ..Default::default()
+        };
         for (bytes, cache) in [(0, 32 * MIB), (8 * GIB - 300 * MIB, 128 * MIB), (64 * GIB, GIB)] {
             let budgets = with(bytes).memory();
             assert_eq!((budgets.catch_up_cache_bytes, budgets.tail_cache_bytes), (cache, 7));

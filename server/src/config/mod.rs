@@ -15,19 +15,17 @@ use quorate_host::security::{JwtSettings, Security};
 use quorate_host::space::Disks;
 use quorate_host::telemetry::LogFormat;
 use quorate_host::tls::Identity;
-use quorate_node_core::node::tiering::TieringLimits;
-use quorate_node_core::node::NodeLimits;
+use quorate_node_core::node::{NodeLimits, TieringLimits};
 use quorate_proto::address::check_address;
 use quorate_proto::ids::{ClusterId, NodeId};
 use quorate_proto::limits::IN_MEMORY_KEY_WINDOWS;
 use quorate_proto::names::{TopicName, DEFAULT_NAMESPACE};
 use serde::{Deserialize, Serialize};
 
-pub use self::memory::MemoryBudgets;
-pub use self::threads::ThreadCounts;
+pub use self::memory::{MemoryBudgets, MemoryConfig};
+pub use self::threads::{ThreadConfig, ThreadCounts};
 use crate::error::ServerError;
 use crate::limits::{ClientLimits, Quota};
-use crate::read::catch_up::CatchUpSettings;
 
 /// The address of one observer's session service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +71,48 @@ pub enum ReadMode {
     Lease,
 }
 
+/// The table `[kafka]`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct KafkaConfig {
+    /// The ip:port on which to accept Kafka clients. Unset = none. Set it on all data nodes or on none.
+    pub listen: Option<SocketAddr>,
+    /// The host:port advertised to Kafka clients. Default: `kafka.listen`.
+    pub advertise: Option<String>,
+    /// The namespace whose topics Kafka clients see. It must be the same on all data nodes.
+    pub namespace: String,
+    /// How long an empty group of Kafka clients waits for more members before its first assignment, like Kafka's
+    /// `group.initial.rebalance.delay.ms`.
+    pub initial_rebalance_delay_ms: u64,
+}
+
+impl Default for KafkaConfig {
+    fn default() -> Self {
+        Self {
+            listen: None,
+            advertise: None,
+            namespace: DEFAULT_NAMESPACE.to_owned(),
+            initial_rebalance_delay_ms: 3_000,
+        }
+    }
+}
+
+/// The table `[scrub]`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ScrubConfig {
+    /// Rate limit of the scrub, which finds damaged data before a reader does (protocol B6). 0 = no scrub.
+    pub bytes_per_second: u64,
+    /// Pause between two passes of the scrub.
+    pub interval_s: u64,
+}
+
+impl Default for ScrubConfig {
+    fn default() -> Self {
+        Self { bytes_per_second: 8 << 20, interval_s: 24 * 3_600 }
+    }
+}
+
 /// A data node's configuration. Unknown keys are errors. Each name states its unit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -100,15 +140,8 @@ pub struct ServerConfig {
     pub advertise: Option<String>,
     /// The host:port advertised to other nodes. Default: `peer_listen`.
     pub peer_advertise: Option<String>,
-    /// The ip:port on which to accept Kafka clients. Unset = none. Set it on all data nodes or on none.
-    pub kafka_listen: Option<SocketAddr>,
-    /// The host:port advertised to Kafka clients. Default: `kafka_listen`.
-    pub kafka_advertise: Option<String>,
-    /// The namespace whose topics Kafka clients see. It must be the same on all data nodes.
-    pub kafka_namespace: String,
-    /// How long an empty group of Kafka clients waits for more members before its first assignment, like Kafka's
-    /// `group.initial.rebalance.delay.ms`.
-    pub kafka_initial_rebalance_delay_ms: u64,
+    /// The listener for Kafka clients.
+    pub kafka: KafkaConfig,
     /// The ip:port on which to serve Prometheus metrics. Unset = no metrics.
     pub metrics_listen: Option<SocketAddr>,
     /// What a leader does when it cannot renew its lease: `stop` serving, or continue with `read_index`.
@@ -131,13 +164,10 @@ pub struct ServerConfig {
     pub log_format: LogFormat,
     /// Exit when the parent process exits. Used by `quorate dev`.
     pub die_with_parent: bool,
-    /// The memory from which the unset budgets are derived. Default: the host's, or the control group's limit.
-    pub memory_bytes: Option<u64>,
+    /// The memory budgets.
+    pub memory: MemoryConfig,
     /// Bytes of unanswered publishes per connection, across all its streams.
     pub connection_max_bytes: u64,
-    /// Bytes of publishes, from all connections, that wait for the core. Large requests that are still being received
-    /// get as much again. At the limit, sockets pause for up to 300 ms, and then requests are refused with `BUSY`.
-    pub queued_request_max_bytes: Option<u64>,
     /// Bytes per second that one principal may publish to this node before it gets `QUOTA`. 0 = unlimited.
     pub principal_bytes_per_second: u64,
     /// Bytes of unanswered publishes that one principal may have before it gets `QUOTA`. 0 = unlimited.
@@ -146,29 +176,16 @@ pub struct ServerConfig {
     pub consumer_bytes_per_second: u64,
     /// Bytes of unsent fetch responses per connection. Responses get smaller as the limit is approached.
     pub consumer_max_bytes: u64,
-    /// Bytes of unsent fetch responses on all connections. Responses get smaller as the limit is approached. Batches
-    /// too large for that get as much again. When that is used up too, connections that have read nothing for 1 s are
-    /// closed.
-    pub unsent_response_max_bytes: Option<u64>,
     /// A leader whose oldest uncommitted entry is this old refuses low-priority publishes. It refuses normal priority
     /// at twice this age, and core priority at four times.
     pub degraded_after_ms: u64,
-    /// Total size of the tail caches, which keep the newest records of each led partition in memory.
-    pub tail_cache_bytes: Option<u64>,
-    /// Size of the block cache for catch-up reads. Each MiB serves about ten readers. With more readers, or with
-    /// records above 64 KiB, blocks are read more than once.
-    pub catch_up_cache_bytes: Option<u64>,
-    /// Threads that read segments for catch-up reads. 0 = half of the CPUs, between 2 and 8.
-    pub catch_up_threads: usize,
     /// Rate limit for all catch-up reads together. While publishing is behind, it backs off to as little as 16 MiB/s.
     /// The default, 512 MiB/s, leaves more than half of a 10 Gbit/s link and of an NVMe disk to publishing.
     pub catch_up_bytes_per_second: u64,
-    /// Threads that serve client connections. 0 = half of the CPUs, between 1 and 8.
-    pub client_threads: usize,
+    /// The sizes of the thread pools.
+    pub threads: ThreadConfig,
     /// Event loops among which the partitions are divided, each with a storage thread. 0 = one per four CPUs, up to 16.
     pub shards: u32,
-    /// Threads that serve the connections to other data nodes. 0 = one per shard.
-    pub peer_threads: usize,
     /// Idempotency keys that a partition keeps in memory. Older keys are looked up on disk. If all partitions together
     /// exceed three times this number, each gets a fair share.
     pub keys_in_memory: usize,
@@ -176,8 +193,6 @@ pub struct ServerConfig {
     /// bytes of disk. Topics that would need more are refused. Above the limit, the longest key windows shrink on all
     /// their replicas.
     pub node_keys_max: Option<u64>,
-    /// Bytes that may be queued for the storage thread before publishes are refused with `BUSY`.
-    pub storage_queue_bytes: Option<u64>,
     /// A new segment starts once the current one reaches this size.
     pub segment_bytes: u64,
     /// The store for tiered topics: `s3://BUCKET/PREFIX` or `file:///FOLDER`. It must be the same on all data nodes.
@@ -188,23 +203,12 @@ pub struct ServerConfig {
     pub upload_bytes_per_second: u64,
     /// Pause between two searches for orphaned and missing objects in the object store.
     pub object_store_sweep_interval_s: u64,
-    /// Below this much free disk space, publishes are refused and leaders are handed off (protocol B5).
-    pub disk_soft_bytes: u64,
-    /// Below this much free disk space, no entry with records is appended.
-    pub disk_hard_bytes: u64,
-    /// Like `disk_soft_bytes`, for inodes. 0 = disabled.
-    pub disk_soft_inodes: u64,
-    /// Like `disk_hard_bytes`, for inodes. 0 = disabled.
-    pub disk_hard_inodes: u64,
-    /// Size of the ballast file, which is deleted when the disk is full so that essential writes can continue. 0
-    /// disables it.
-    pub disk_ballast_bytes: u64,
-    /// Rate limit of the scrub, which finds damaged data before a reader does (protocol B6). 0 = no scrub.
-    pub scrub_bytes_per_second: u64,
+    /// The thresholds of free disk space (protocol B5).
+    pub disk: DiskThresholds,
+    /// The scrub, which finds damaged data before a reader does (protocol B6).
+    pub scrub: ScrubConfig,
     /// Rate limit for sending one snapshot, and for verifying a resumed transfer (protocol M2).
     pub snapshot_bytes_per_second: u64,
-    /// Pause between two passes of the scrub.
-    pub scrub_interval_s: u64,
     /// A publish stream whose client reads no responses for this long is aborted.
     pub client_stall_timeout_ms: u64,
     /// Time allowed for handing off leaders at shutdown.
@@ -215,7 +219,6 @@ pub struct ServerConfig {
 
 impl Default for ServerConfig {
     fn default() -> Self {
-        let thresholds = DiskThresholds::default();
         Self {
             cluster_id: String::new(),
             node_id: 0,
@@ -228,10 +231,7 @@ impl Default for ServerConfig {
             peer_listen: SocketAddr::from(([127, 0, 0, 1], 7401)),
             advertise: None,
             peer_advertise: None,
-            kafka_listen: None,
-            kafka_advertise: None,
-            kafka_namespace: DEFAULT_NAMESPACE.to_owned(),
-            kafka_initial_rebalance_delay_ms: 3_000,
+            kafka: KafkaConfig::default(),
             metrics_listen: None,
             observer_loss: ObserverLossSetting::Stop,
             reads: ReadMode::ReadIndex,
@@ -243,38 +243,26 @@ impl Default for ServerConfig {
             log_filter: String::from("info"),
             log_format: LogFormat::Text,
             die_with_parent: false,
-            memory_bytes: None,
+            memory: MemoryConfig::default(),
             connection_max_bytes: 16 << 20,
-            queued_request_max_bytes: None,
             principal_bytes_per_second: 0,
             principal_max_bytes: 0,
             consumer_bytes_per_second: 0,
             consumer_max_bytes: 32 << 20,
-            unsent_response_max_bytes: None,
             degraded_after_ms: 400,
-            tail_cache_bytes: None,
-            catch_up_cache_bytes: None,
-            catch_up_threads: 0,
             catch_up_bytes_per_second: 512 << 20,
-            client_threads: 0,
+            threads: ThreadConfig::default(),
             shards: 0,
-            peer_threads: 0,
             keys_in_memory: NodeLimits::default().partition_keys_in_memory,
             node_keys_max: None,
-            storage_queue_bytes: None,
             segment_bytes: 64 << 20,
             object_store_url: None,
             upload_interval_s: TieringLimits::default().roll_interval.as_secs(),
             upload_bytes_per_second: 256 << 20,
             object_store_sweep_interval_s: TieringLimits::default().sweep_interval.as_secs(),
-            disk_soft_bytes: thresholds.soft_bytes,
-            disk_hard_bytes: thresholds.hard_bytes,
-            disk_soft_inodes: thresholds.soft_inodes,
-            disk_hard_inodes: thresholds.hard_inodes,
-            disk_ballast_bytes: thresholds.ballast_bytes,
-            scrub_bytes_per_second: 8 << 20,
+            disk: DiskThresholds::default(),
+            scrub: ScrubConfig::default(),
             snapshot_bytes_per_second: 64 << 20,
-            scrub_interval_s: 24 * 3_600,
             client_stall_timeout_ms: 30_000,
             drain_timeout_ms: 20_000,
             shutdown_timeout_ms: 5_000,
@@ -318,7 +306,7 @@ impl ServerConfig {
             errors.push("connection_max_bytes must be at least 4 MiB (one batch)".to_owned());
         }
         if self.memory().queued_request_max_bytes < 8 << 20 {
-            errors.push("queued_request_max_bytes must be at least 8 MiB (two batches)".to_owned());
+            errors.push("memory.queued_request_max_bytes must be at least 8 MiB (two batches)".to_owned());
         }
         if self.degraded_after_ms == 0 {
             errors.push("degraded_after_ms must be at least 1".to_owned());
@@ -343,10 +331,10 @@ impl ServerConfig {
                 errors.push(format!("{name} must be from 1 to 604800 (7 days)"));
             }
         }
-        if self.scrub_interval_s == 0 {
-            errors.push("scrub_interval_s must be at least 1".to_owned());
+        if self.scrub.interval_s == 0 {
+            errors.push("scrub.interval_s must be at least 1".to_owned());
         }
-        if let Err(conflicts) = self.disk_thresholds().validate() {
+        if let Err(conflicts) = self.disk.validate() {
             errors.extend(conflicts);
         }
         if let Err(conflicts) = self.timing().validate() {
@@ -364,7 +352,7 @@ impl ServerConfig {
             ("listen", self.listen, "advertise", &self.advertise),
             ("peer_listen", self.peer_listen, "peer_advertise", &self.peer_advertise),
         ];
-        listeners.extend(self.kafka_listen.map(|at| ("kafka_listen", at, "kafka_advertise", &self.kafka_advertise)));
+        listeners.extend(self.kafka.listen.map(|at| ("kafka.listen", at, "kafka.advertise", &self.kafka.advertise)));
         let advertised = listeners.iter().filter_map(|(_, _, name, address)| Some((*name, address.as_ref()?)));
         let mut errors: Vec<String> = advertised
             .chain(self.observers.iter().map(|o| ("observers.address", &o.address)))
@@ -380,11 +368,11 @@ impl ServerConfig {
             let same = listeners[..index].iter().find(|(_, other, ..)| address.port() != 0 && other == address);
             errors.extend(same.map(|(other, ..)| format!("{other} and {listener} are both {address}")));
         }
-        if self.kafka_advertise.is_some() && self.kafka_listen.is_none() {
-            errors.push("kafka_advertise needs kafka_listen".to_owned());
+        if self.kafka.advertise.is_some() && self.kafka.listen.is_none() {
+            errors.push("kafka.advertise needs kafka.listen".to_owned());
         }
-        if format!("{}/topic", self.kafka_namespace).parse::<TopicName>().is_err() {
-            errors.push(format!("kafka_namespace '{}' is not a valid namespace", self.kafka_namespace));
+        if format!("{}/topic", self.kafka.namespace).parse::<TopicName>().is_err() {
+            errors.push(format!("kafka.namespace '{}' is not a valid namespace", self.kafka.namespace));
         }
         errors
     }
@@ -430,7 +418,7 @@ impl ServerConfig {
     #[must_use]
     pub fn limits(&self) -> NodeLimits {
         NodeLimits {
-            disk_thresholds: self.disk_thresholds(),
+            disk_thresholds: self.disk,
             degraded_after: Duration::from_millis(self.degraded_after_ms),
             partition_keys_in_memory: self.keys_in_memory,
             node_keys_max: self.memory().node_keys_max,
@@ -465,18 +453,6 @@ impl ServerConfig {
         }
     }
 
-    /// The free-space thresholds (protocol B5).
-    #[must_use]
-    pub fn disk_thresholds(&self) -> DiskThresholds {
-        DiskThresholds {
-            soft_bytes: self.disk_soft_bytes,
-            hard_bytes: self.disk_hard_bytes,
-            soft_inodes: self.disk_soft_inodes,
-            hard_inodes: self.disk_hard_inodes,
-            ballast_bytes: self.disk_ballast_bytes,
-        }
-    }
-
     /// The settings for catch-up reads.
     #[must_use]
     pub fn catch_up(&self) -> CatchUpSettings {
@@ -498,7 +474,7 @@ impl ServerConfig {
     /// # Errors
     /// A directory cannot be examined.
     pub fn disks(&self) -> Result<Disks, ServerError> {
-        let disks = Disks::new([self.data_dir.clone(), self.wal_dir()], self.disk_thresholds());
+        let disks = Disks::new([self.data_dir.clone(), self.wal_dir()], self.disk);
         disks.map_err(|e| ServerError::io("cannot examine the disks", e))
     }
 
@@ -535,7 +511,7 @@ impl ServerConfig {
     /// The host:port advertised to Kafka clients, if the node accepts them.
     #[must_use]
     pub fn kafka_address(&self) -> Option<String> {
-        self.kafka_listen.map(|listen| self.kafka_advertise.clone().unwrap_or_else(|| listen.to_string()))
+        self.kafka.listen.map(|listen| self.kafka.advertise.clone().unwrap_or_else(|| listen.to_string()))
     }
 
     /// This node's fault domain.
@@ -557,7 +533,7 @@ impl ServerConfig {
     /// Pause between two passes of the scrub.
     #[must_use]
     pub fn scrub_interval(&self) -> Duration {
-        Duration::from_secs(self.scrub_interval_s)
+        Duration::from_secs(self.scrub.interval_s)
     }
 
     /// Time allowed for closing, after the drain.
@@ -565,6 +541,17 @@ impl ServerConfig {
     pub fn shutdown_timeout(&self) -> Duration {
         Duration::from_millis(self.shutdown_timeout_ms)
     }
+}
+
+/// The settings for catch-up reads.
+#[derive(Clone, Debug)]
+pub struct CatchUpSettings {
+    /// Number of reader threads.
+    pub threads: usize,
+    /// Size of the block cache in bytes.
+    pub cache_bytes: u64,
+    /// Initial limit on the bytes read from disk per second, and on the bytes returned per second.
+    pub bytes_per_second: u64,
 }
 
 #[cfg(test)]
@@ -582,16 +569,15 @@ mod tests {
         };
         valid.validate().expect("valid");
         let wrong = ServerConfig {
-            disk_hard_bytes: 3 << 30,
-            disk_ballast_bytes: 4 << 30,
-            scrub_interval_s: 0,
+            disk: DiskThresholds { hard_bytes: 3 << 30, ballast_bytes: 4 << 30, ..DiskThresholds::default() },
+            scrub: ScrubConfig { interval_s: 0, ..ScrubConfig::default() },
             ..valid.clone()
         };
         let text = wrong.validate().expect_err("refused").to_string();
         for part in [
-            "disk_soft_bytes (2147483648) must be more than disk_hard_bytes (3221225472)",
-            "disk_hard_bytes (3221225472) must be more than disk_ballast_bytes (4294967296)",
-            "scrub_interval_s must be at least 1",
+            "disk.soft_bytes (2147483648) must be more than disk.hard_bytes (3221225472)",
+            "disk.hard_bytes (3221225472) must be more than disk.ballast_bytes (4294967296)",
+            "scrub.interval_s must be at least 1",
         ] {
             assert!(text.contains(part), "{text}");
         }

@@ -2,11 +2,24 @@
 //! mask and the CPU limit of its control group into account.
 
 use quorate_host::config::{Setting, Source};
+use serde::{Deserialize, Serialize};
 
 use super::ServerConfig;
 
 /// Every shard has its own heartbeats, and two connections to each peer.
 pub(super) const MAX_SHARDS: u32 = 16;
+
+/// The table `[threads]`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ThreadConfig {
+    /// Threads that serve client connections. 0 = half of the CPUs, between 1 and 8.
+    pub client: usize,
+    /// Threads that serve the connections to other data nodes. 0 = one per shard.
+    pub peer: usize,
+    /// Threads that read segments for catch-up reads. 0 = half of the CPUs, between 2 and 8.
+    pub catch_up: usize,
+}
 
 /// The numbers in effect. [`ServerConfig`] documents each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +45,9 @@ impl ThreadCounts {
         Self {
             cpus,
             shards: shards as u32,
-            client: or(config.client_threads, (cpus / 2).clamp(1, 8)),
-            peer: or(config.peer_threads, peer),
-            catch_up: or(config.catch_up_threads, (cpus / 2).clamp(2, 8)),
+            client: or(config.threads.client, (cpus / 2).clamp(1, 8)),
+            peer: or(config.threads.peer, peer),
+            catch_up: or(config.threads.catch_up, (cpus / 2).clamp(2, 8)),
         }
     }
 
@@ -43,9 +56,9 @@ impl ThreadCounts {
         for setting in settings.iter_mut().filter(|setting| setting.value.as_deref() == Some("0")) {
             let value = match setting.key.as_str() {
                 "shards" => self.shards as usize,
-                "client_threads" => self.client,
-                "peer_threads" => self.peer,
-                "catch_up_threads" => self.catch_up,
+                "threads.client" => self.client,
+                "threads.peer" => self.peer,
+                "threads.catch_up" => self.catch_up,
                 _ => continue,
             };
             (setting.value, setting.source) = (Some(value.to_string()), Source::Host(format!("{} CPUs", self.cpus)));

@@ -97,7 +97,7 @@ impl RequestDecoder {
         let tagged = decode_key(&mut head).is_ok_and(|key| key == (TAG_FIELD.0, WireType::Varint));
         let tag = decode_varint(&mut head).ok().filter(|_| tagged).unwrap_or_default();
         let what = "the node has no memory left for receiving large requests";
-        let action = "retry after the delay; if this persists, send less or raise `queued_request_max_bytes`";
+        let action = "retry after the delay; if this persists, send less or raise `memory.queued_request_max_bytes`";
         let busy = Refusal::new(Reason::Busy, what, format!("a request of {length} bytes"), action);
         Ok(Decoded::Refused(tag, Box::new(busy.retry_after(MEMORY_TIMEOUT))))
     }

@@ -28,7 +28,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use quorate_host::listen::Incoming;
+use quorate_host::net::accept::Incoming;
 use quorate_proto::DESCRIPTORS;
 use tonic::server::NamedService;
 use tonic::service::Routes;

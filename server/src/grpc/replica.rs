@@ -24,9 +24,9 @@ use tonic::{Request, Response, Status};
 use super::verify_remote::RemoteVerification;
 use super::{convert, identity};
 use crate::broker::{store_unavailable, unreadable, Broker, Caller};
+use crate::object_store::ObjectStore;
 use crate::read::partition_view::PartitionView;
 use crate::storage::{Fault, Finding, FlushedFiles, Scrubber, StorageError, StorageHandle, VerifyRange};
-use crate::tiering::ObjectStore;
 
 /// Longest wait for records that were not applied yet.
 const MAX_WAIT: Duration = Duration::from_secs(30);

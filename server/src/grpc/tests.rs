@@ -1,7 +1,7 @@
 //! The gRPC adapter over loopback, with the test playing the core.
 
 use bytes::Bytes;
-use quorate_host::listen;
+use quorate_host::net::accept;
 use quorate_proto::ids::ClusterId;
 use quorate_proto::refusal::Reason;
 use quorate_proto::v1::log_client::LogClient;
@@ -13,7 +13,7 @@ use crate::broker::tests::{batch, node, Node, CLUSTER};
 use crate::broker::{CoreRequest, Receipt};
 
 async fn connect(node: &Node) -> LogClient<Channel> {
-    let (address, incoming) = listen::incoming(listen::Purpose::Clients, "127.0.0.1:0".parse().unwrap(), None).unwrap();
+    let (address, incoming) = accept::incoming(accept::Purpose::Clients, "127.0.0.1:0".parse().unwrap(), None).unwrap();
     let (broker, routes) = (Arc::clone(&node.broker), Routes::new(LogRouter::new(Arc::clone(&node.broker))));
     tokio::spawn(async move { listener::serve(incoming, routes, &broker).await });
     LogClient::new(Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap())

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::broker::{store_unavailable, Broker};
+use crate::object_store::raise_damage_alarm;
 use crate::read::partition_view::PartitionView;
 use crate::storage::verify_object;
-use crate::tiering::raise_damage_alarm;
 
 /// The call is aborted if the client reads no message for this long.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::byte_semaphore::{BytePermit, ByteSemaphore};
@@ -41,14 +41,10 @@ pub struct OversizePermit {
     progress: Mutex<Instant>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl OversizePermit {
     /// Records that a chunk was written.
     pub fn progress(&self) {
-        *lock(&self.progress) = Instant::now();
+        *self.progress.lock() = Instant::now();
     }
 }
 
@@ -102,16 +98,16 @@ impl OversizeBudget {
             socket: Arc::clone(socket),
             progress: Mutex::new(Instant::now()),
         });
-        let mut all = lock(&self.in_flight);
+        let mut all = self.in_flight.lock();
         all.retain(|held| held.strong_count() > 0);
         all.push(Arc::downgrade(&held));
         held
     }
 
     fn close_stalled(&self) {
-        let (mut all, now) = (lock(&self.in_flight), Instant::now());
+        let (mut all, now) = (self.in_flight.lock(), Instant::now());
         let held: Vec<Arc<OversizePermit>> = all.iter().filter_map(Weak::upgrade).collect();
-        let idle_for = |held: &OversizePermit| now.saturating_duration_since(*lock(&held.progress));
+        let idle_for = |held: &OversizePermit| now.saturating_duration_since(*held.progress.lock());
         // Per connection: the number of responses, and the time since any of them progressed.
         let mut sockets = HashMap::new();
         for held in &held {

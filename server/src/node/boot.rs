@@ -2,6 +2,7 @@
 //! shards and the services.
 
 use std::io::Write;
+use std::sync::atomic::AtomicU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,17 +12,19 @@ use quorate_host::config::EffectiveConfig;
 use quorate_host::copy_throttle::CopyThrottle;
 use quorate_host::data_dir::{DataDir, NodeKind};
 use quorate_host::event_loop::Mailbox;
-use quorate_host::listen::ConnectionUsage;
+use quorate_host::net::accept::ConnectionUsage;
 use quorate_host::security::Security;
 use quorate_host::space::DiskSpaceSampler;
 use quorate_host::tls::NodeTls;
 use quorate_host::transport::{PeerSink, Transport, TransportConfig};
-use quorate_node_core::node::{NodeConfig, NodeCore, NodeEvent};
+use quorate_host::wal::Wal;
+use quorate_node_core::node::{NodeConfig, NodeCore, NodeEffect, NodeEvent};
 use quorate_proto::control::{Hello, Shard};
 use quorate_proto::ids::{DirectoryVersion, NodeId};
 
+use super::adapters::{self, PeerEvents, WalEvents};
 use super::directory_backup::{self, DirectoryBackup};
-use super::events::{self, PeerEvents, ShellEvent, WalEvents};
+use super::events::ShellEvent;
 use super::listeners::Services;
 use super::mailboxes::Mailboxes;
 use super::metrics::NodeMetrics;
@@ -35,13 +38,14 @@ use crate::broker::{Backend, Broker};
 use crate::config::{ObserverLossSetting, ReadMode, ServerConfig};
 use crate::error::ServerError;
 use crate::grpc::ReplicaService;
+use crate::object_store::ObjectStore;
 use crate::read::catch_up::{CatchUpReader, RemoteReader, Throttle};
 use crate::storage::{
-    self, IncomingTransfers, KeyIndex, ScrubSettings, SnapshotReceiver, StagingLimits, Storage, StorageIds,
-    StorageSettings, StorageThreads,
+    self, IncomingTransfers, KeyIndex, ScrubSettings, Scrubber, SnapshotReceiver, StagingLimits, Storage,
+    StorageHandle, StorageIds, StorageSettings, StorageThreads,
 };
 use crate::supervisor::{ENV_SUPERVISOR_HASH, INCARNATION_LINE};
-use crate::tiering::{JobRunner, ObjectStore, TopicPurger};
+use crate::tiering::{JobRunner, TopicPurger};
 
 /// The exit status that the supervisor reports after a panic: SIGABRT.
 const PANIC_EXIT_STATUS: i32 = -6;
@@ -66,61 +70,35 @@ pub(super) fn boot(
     client_connections: ConnectionUsage,
     runtimes: &Runtimes,
 ) -> Result<Node, ServerError> {
-    let no_thread = |error| ServerError::io("cannot start a thread", error);
     let ballast_released =
         config.disks()?.release_ballast_if_full().map_err(|e| ServerError::io("cannot release the ballast", e))?;
     let mut data_dir = DataDir::open(&config.data_dir, NodeKind::Server, config.cluster(), config.node())
         .map_err(|error| ServerError::data_dir(&config.data_dir, &error))?;
     report_incarnation(&data_dir);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-    let (shard_count, storage_ids) = (config.threads().shards, StorageIds::default());
+    let shard_count = config.threads().shards;
+    let storage_ids = StorageIds::default();
     let (post, mailboxes) = Mailboxes::new(shard_count, storage_ids.clone());
 
-    // Recover.
-    let wal_notices = Arc::new(WalEvents { post: post.clone(), data_dir: config.data_dir.clone() });
-    let (wal, recovered, verdict) = recovery::open_wal(config, &mut data_dir, &clock, wal_notices)?;
-    let wal = Arc::new(wal);
-    let partitions = config.data_dir.join(PARTITIONS_DIR);
-    let fresh = storage::groups(&partitions)?.is_empty() && recovered.groups.is_empty() && !verdict.log_lost;
-    let node = core_config(config, hello(config, &data_dir, fresh)?, &verdict);
-    let mut cores: Vec<_> =
-        Shard::all(shard_count).map(|shard| NodeCore::new(node.for_shard(shard), clock.now())).collect();
-    let mut storage =
-        Storage::open(StorageSettings { partitions: partitions.clone(), segment_bytes: config.segment_bytes })?;
-    let space_level = storage.space_level();
-    let panicked = recovery::last_exit() == Some(PANIC_EXIT_STATUS);
-    let (key_index, key_work) = KeyIndex::open(&config.data_dir.join("index"), panicked, Arc::clone(&space_level));
-    storage.set_key_index(key_index.clone());
-    storage_ids.mark_orphaned(verdict.orphaned_files.iter().copied());
-    let effects = recovery::open_replicas(recovered, &mut cores, &mut storage, &storage_ids, clock.as_ref())?;
-
-    // Start the background threads.
-    let (storage, storage_threads) =
-        storage.start(shard_count, events::from_storage(post.clone(), config.data_dir.clone())).map_err(no_thread)?;
-    let sender = post.clone();
-    key_work.start(storage.clone(), move |notice| sender.push(ShellEvent::Keys(notice))).map_err(no_thread)?;
+    let Recovered { wal, verdict, cores, storage, storage_threads, key_index, space_level } =
+        recover(config, &mut data_dir, &clock, &post, &storage_ids)?;
     if ballast_released {
         tracing::warn!("the disk was full at startup; released the ballast");
     }
     let sender = post.clone();
     let on_measurement = move |disks| sender.broadcast(NodeEvent::DiskSpaceMeasured(disks));
     let gauge = DiskSpaceSampler::start(config.disks()?, on_measurement).map_err(no_thread)?;
-    let scrub = ScrubSettings {
-        wal: config.wal_dir(),
-        bytes_per_second: config.scrub_bytes_per_second,
-        interval: config.scrub_interval(),
-    };
-    let (sender, dir) = (post.clone(), config.data_dir.clone());
-    let on_wal_damage = move |damage| events::on_wal_damage(&sender, &dir, damage);
-    let scrubber = storage::start_scrub(storage.clone(), scrub, on_wal_damage).map_err(no_thread)?;
+    let scrubber = start_scrub(config, &storage, &post)?;
     let catch_up =
         Arc::new(CatchUpReader::start(storage.clone(), Arc::clone(&clock), &config.catch_up()).map_err(no_thread)?);
-    let (store, uploads) = (ObjectStore::open(config, runtimes.object_store()), Arc::<CopyThrottle>::default());
+    let store = ObjectStore::open(config, runtimes.object_store());
+    let uploads = Arc::<CopyThrottle>::default();
     let tiering = JobRunner::new(store.clone(), storage.clone(), Arc::clone(&uploads), config.threads().catch_up);
 
     // Connect to the peers.
     let peer_sink = |shard| -> Arc<dyn PeerSink> {
-        let (wal, storage_ids) = (Arc::downgrade(&wal), storage_ids.clone());
+        let wal = Arc::downgrade(&wal);
+        let storage_ids = storage_ids.clone();
         Arc::new(PeerEvents { shard, post: post.clone(), wal, storage_ids, scrubber: scrubber.clone() })
     };
     let mut transport = TransportConfig::new(config.cluster(), config.node(), data_dir.incarnation());
@@ -128,12 +106,12 @@ pub(super) fn boot(
     transport.copy_throttle.set_transfer_rate(config.snapshot_bytes_per_second);
     let limits = StagingLimits {
         space_level: Arc::clone(&space_level),
-        reserve: config.disk_thresholds().soft_bytes,
+        reserve: config.disk.soft_bytes,
         bytes_per_second: config.snapshot_bytes_per_second,
     };
     let incoming = IncomingTransfers::default();
     let snapshot_receiver = SnapshotReceiver::new(
-        partitions,
+        config.data_dir.join(PARTITIONS_DIR),
         storage.clone(),
         storage_ids.clone(),
         key_index.clone(),
@@ -141,18 +119,12 @@ pub(super) fn boot(
         incoming.clone(),
     );
 
-    let degraded_after = Duration::from_millis(config.degraded_after_ms);
-    let throttle = Throttle::new(config.catch_up_bytes_per_second, degraded_after, clock.now());
     let (group_lag, lag_samples) = tokio::sync::watch::channel(Vec::new());
-    let (client_limits, board) = (config.client_limits(), StatusBoard::new(shard_count));
+    let client_limits = config.client_limits();
+    let board = StatusBoard::new(shard_count);
     let process = ProcessDuties {
         observers: ObserverSessions::new(client_connections),
-        read_throttle: ReadThrottle::new(
-            throttle,
-            Arc::clone(&catch_up),
-            Arc::clone(&transport.copy_throttle),
-            (uploads, config.upload_bytes_per_second),
-        ),
+        read_throttle: read_throttle(config, clock.as_ref(), &catch_up, &transport, uploads),
         purger: TopicPurger::start(&store, config.limits().tiering.sweep_interval),
         settings: LiveSettings::new(config.clone(), effective.clone(), client_limits.clone()),
         disk: DiskMonitor::new(gauge, space_level, verdict),
@@ -203,7 +175,7 @@ pub(super) fn boot(
         shell.execute_effects();
         shell
     };
-    let shards = mailboxes.into_iter().zip(cores.into_iter().zip(effects).map(shell)).collect();
+    let shards = mailboxes.into_iter().zip(cores.into_iter().map(shell)).collect();
 
     let peer_sink = peer_sink(Shard::default());
     let broker = Arc::new(Broker::new(backend, client_limits));
@@ -211,6 +183,82 @@ pub(super) fn boot(
         ReplicaService::new(Arc::clone(&broker), storage, store, data_dir.identity().disk, scrubber, effective);
     let services = Services { broker, lag_samples, replica, transport, peer_sink, snapshot_receiver };
     Ok(Node { post, shards, services, storage_threads, data_dir })
+}
+
+/// What a node has found on its disks, with the storage threads running.
+struct Recovered {
+    wal: Arc<Wal>,
+    verdict: WalVerdict,
+    /// Each shard's core, with the effects of opening its replicas.
+    cores: Vec<(NodeCore, Vec<NodeEffect>)>,
+    storage: StorageHandle,
+    storage_threads: StorageThreads,
+    key_index: KeyIndex,
+    space_level: Arc<AtomicU32>,
+}
+
+fn recover(
+    config: &ServerConfig,
+    data_dir: &mut DataDir,
+    clock: &Arc<dyn Clock>,
+    post: &Mailboxes,
+    storage_ids: &StorageIds,
+) -> Result<Recovered, ServerError> {
+    let wal_notices = Arc::new(WalEvents { post: post.clone(), data_dir: config.data_dir.clone() });
+    let (wal, recovered, verdict) = recovery::open_wal(config, data_dir, clock, wal_notices)?;
+    let partitions = config.data_dir.join(PARTITIONS_DIR);
+    let fresh = storage::groups(&partitions)?.is_empty() && recovered.groups.is_empty() && !verdict.log_lost;
+    let node = core_config(config, hello(config, data_dir, fresh)?, &verdict);
+    let mut cores: Vec<_> =
+        Shard::all(config.threads().shards).map(|shard| NodeCore::new(node.for_shard(shard), clock.now())).collect();
+    let mut storage = Storage::open(StorageSettings { partitions, segment_bytes: config.segment_bytes })?;
+    let space_level = storage.space_level();
+    let panicked = recovery::last_exit() == Some(PANIC_EXIT_STATUS);
+    let (key_index, key_work) = KeyIndex::open(&config.data_dir.join("index"), panicked, Arc::clone(&space_level));
+    storage.set_key_index(key_index.clone());
+    storage_ids.mark_orphaned(verdict.orphaned_files.iter().copied());
+    let effects = recovery::open_replicas(recovered, &mut cores, &mut storage, storage_ids, clock.as_ref())?;
+
+    let (storage, storage_threads) = storage
+        .start(config.threads().shards, adapters::from_storage(post.clone(), config.data_dir.clone()))
+        .map_err(no_thread)?;
+    let sender = post.clone();
+    key_work.start(storage.clone(), move |notice| sender.push(ShellEvent::Keys(notice))).map_err(no_thread)?;
+    let cores = cores.into_iter().zip(effects).collect();
+    Ok(Recovered { wal: Arc::new(wal), verdict, cores, storage, storage_threads, key_index, space_level })
+}
+
+fn start_scrub(config: &ServerConfig, storage: &StorageHandle, post: &Mailboxes) -> Result<Scrubber, ServerError> {
+    let scrub = ScrubSettings {
+        wal: config.wal_dir(),
+        bytes_per_second: config.scrub.bytes_per_second,
+        interval: config.scrub_interval(),
+    };
+    let sender = post.clone();
+    let dir = config.data_dir.clone();
+    let on_wal_damage = move |damage| adapters::on_wal_damage(&sender, &dir, damage);
+    storage::start_scrub(storage.clone(), scrub, on_wal_damage).map_err(no_thread)
+}
+
+fn read_throttle(
+    config: &ServerConfig,
+    clock: &dyn Clock,
+    catch_up: &Arc<CatchUpReader>,
+    transport: &TransportConfig,
+    uploads: Arc<CopyThrottle>,
+) -> ReadThrottle {
+    let degraded_after = Duration::from_millis(config.degraded_after_ms);
+    let throttle = Throttle::new(config.catch_up_bytes_per_second, degraded_after, clock.now());
+    ReadThrottle::new(
+        throttle,
+        Arc::clone(catch_up),
+        Arc::clone(&transport.copy_throttle),
+        (uploads, config.upload_bytes_per_second),
+    )
+}
+
+fn no_thread(error: std::io::Error) -> ServerError {
+    ServerError::io("cannot start a thread", error)
 }
 
 /// Tells the supervisor this process's incarnation, which it needs for an exit notice (protocol S2).

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_host::listen::Incoming;
+use quorate_host::net::accept::Incoming;
 use quorate_host::tls::NodeTls;
 use quorate_host::transport::{peer_server, server, PeerSink, TransportConfig};
 use tokio::runtime::Handle;
@@ -16,7 +16,7 @@ use crate::storage::SnapshotReceiver;
 
 /// What the crate `kafka` needs to serve Kafka clients. That crate depends on this one, so the binary connects the two.
 pub struct KafkaListener {
-    /// The connections to `kafka_listen`.
+    /// The connections to `kafka.listen`.
     pub incoming: Incoming,
     /// The node's partitions.
     pub broker: Arc<Broker>,

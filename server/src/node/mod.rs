@@ -1,10 +1,11 @@
 //! The node process: startup, the event loop, and shutdown.
 //!
 //! - startup: `boot` assembles the node, `recovery` restores its state, `listeners` starts its services;
-//! - running: `threads` runs the shards, `events` and `mailboxes` feed them, `shell` is one shard, and `metrics` and
-//!   `directory_backup` record state;
+//! - running: `threads` runs the shards, `adapters` post `events` to their `mailboxes`, `shell` is one shard, and
+//!   `metrics` and `directory_backup` record state;
 //! - `offline_check` inspects the data directory of a stopped node.
 
+mod adapters;
 mod boot;
 mod directory_backup;
 mod events;
@@ -23,22 +24,21 @@ use std::sync::Arc;
 
 use quorate_host::config::{EffectiveConfig, LoadedConfig};
 use quorate_host::event_loop;
-use quorate_host::listen;
+use quorate_host::net::accept;
 use quorate_host::signals;
 use quorate_host::space::raise_open_file_limit;
 use quorate_host::telemetry::{self, LogTarget};
 use quorate_host::wal::install_abort_hook;
 
-use events::{ProcessEvent, ShellEvent};
-use shell::{ExitReason, Shell};
-use threads::{Runtimes, ShardThread, TICK};
-
 use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::storage::StorageThreads;
 use crate::supervisor::{exit_with, ENV_DIE_WITH};
+use events::{ProcessEvent, ShellEvent};
+use shell::{ExitReason, Shell};
+use threads::{Runtimes, ShardThread, TICK};
 
-/// Runs a data node until it receives SIGTERM or SIGINT, or has to stop. If `kafka_listen` is set, `serve_kafka` is
+/// Runs a data node until it receives SIGTERM or SIGINT, or has to stop. If `kafka.listen` is set, `serve_kafka` is
 /// called once, within the runtime of the client connections, and must spawn the task that serves them.
 ///
 /// # Errors
@@ -75,13 +75,13 @@ async fn run(
     let (clients, kafka) = {
         // A socket belongs to the runtime in which it was opened.
         let _runtime = client_io.enter();
-        let open = |purpose, address| listen::incoming(purpose, address, tls.as_ref()).map(|(_, incoming)| incoming);
-        let kafka = config.kafka_listen.map(|address| open(listen::Purpose::Kafka, address));
-        (open(listen::Purpose::Clients, config.listen)?, kafka.transpose()?)
+        let open = |purpose, address| accept::incoming(purpose, address, tls.as_ref()).map(|(_, incoming)| incoming);
+        let kafka = config.kafka.listen.map(|address| open(accept::Purpose::Kafka, address));
+        (open(accept::Purpose::Clients, config.listen)?, kafka.transpose()?)
     };
     let (_, peers) = {
         let _runtime = peer_io.enter();
-        listen::incoming(listen::Purpose::Peers, config.peer_listen, tls.as_ref())?
+        accept::incoming(accept::Purpose::Peers, config.peer_listen, tls.as_ref())?
     };
     if let Some(address) = config.metrics_listen {
         telemetry::serve_metrics(address, tls.as_ref(), security.clone())?;

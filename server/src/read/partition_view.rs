@@ -14,7 +14,7 @@ use quorate_proto::ids::{Offset, RaftGroupId, Term};
 use quorate_proto::time::BootTime;
 use tokio::sync::Notify;
 
-/// A led partition's tail cache holds at most this much; all caches together hold `tail_cache_bytes`.
+/// A led partition's tail cache holds at most this much; all caches together hold `memory.tail_cache_bytes`.
 const PARTITION_TAIL_BYTES: u64 = 16 << 20;
 
 /// One hosted partition as readers see it.

@@ -16,6 +16,7 @@
 //! the checkpoint is truncated at startup and appended again from the WAL, so a torn tail is never read.
 
 mod checkpoint;
+mod checksums;
 mod error;
 mod file;
 mod handle;

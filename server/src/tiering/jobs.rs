@@ -14,8 +14,8 @@ use quorate_proto::internal::{Extent, Page};
 use quorate_proto::tiering::{JobId, ObjectName};
 use tokio::sync::Semaphore;
 
-use super::store::{raise_damage_alarm, raise_outage_alarm, ObjectStore};
 use super::sweep::Listing;
+use crate::object_store::{raise_damage_alarm, raise_outage_alarm, ObjectStore};
 use crate::read::partition_view::PartitionView;
 use crate::storage::{pack_object, repack_object, FlushedFiles, StorageError, StorageHandle};
 

@@ -8,9 +8,7 @@
 
 mod jobs;
 mod purge;
-mod store;
 mod sweep;
 
 pub use jobs::JobRunner;
 pub use purge::TopicPurger;
-pub use store::{raise_damage_alarm, ObjectStore};

@@ -13,7 +13,7 @@ use quorate_proto::ids::TopicId;
 use tokio::sync::watch;
 use tokio::time::{sleep_until, Instant};
 
-use super::store::ObjectStore;
+use crate::object_store::ObjectStore;
 
 /// The delay after a failure, and after a deletion, which may have raced with a last upload.
 const RETRY_DELAY: Duration = Duration::from_secs(30);

@@ -1,7 +1,7 @@
 //! Mode `tiering`: a tiered topic runs in the scenario of another mode, while the object store is slow, is down or
 //! denies deletions (protocol T1 to T5). Every retained record must stay readable, and no orphan may remain.
 
-use quorate_node_core::node::tiering::TieringLimits;
+use quorate_node_core::node::TieringLimits;
 use quorate_proto::control::Retention;
 
 use super::{at, Fault, Mode, Plan, Target, MS};

@@ -15,9 +15,8 @@ use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Receipt;
 
 use super::node::JobInFlight;
-use super::workload::groups::{ConsumerEvent, JoinMessage};
-use super::workload::key_lookups::KeyRequest;
-use super::workload::named_producer::TakeoverCall;
+use super::payload::{ConsumerEvent, KeyRequest, TakeoverCall};
+use super::workload::groups::JoinMessage;
 use super::World;
 use crate::model::disk::FreeSpace;
 use crate::model::network::Host;

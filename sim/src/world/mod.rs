@@ -14,6 +14,7 @@ mod faults;
 mod final_checks;
 mod node;
 mod observer;
+mod payload;
 mod workload;
 
 use std::collections::BTreeMap;

@@ -11,17 +11,16 @@ mod trial;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use readiness::Readiness;
-pub use settings::{FailoverSettings, Fault};
-use trial::{Sample, Trial};
-
-use super::harness::{Harness, ProgressFn};
+use super::harness::Harness;
 use super::report::{FailoverFigures, Report};
-use super::target::Target;
+use super::target::{ProgressFn, Target};
 use crate::audit::end_offsets;
 use crate::measure::{ms, Percentiles};
 use crate::workload::{LoadSpec, LoadTracker, OpenLoop};
 use crate::Error;
+use readiness::Readiness;
+pub use settings::{FailoverSettings, Fault};
+use trial::{Sample, Trial};
 
 /// Measures the gaps, then reads every record back. An attempt is discarded and repeated if a leader moved before it.
 ///
@@ -95,7 +94,7 @@ fn summarise(samples: &[Sample]) -> FailoverFigures {
         phases_ms: phases.into_iter().map(|(name, all)| (name, Percentiles::new(all).p50)).collect(),
         phases_sum_ms: samples
             .iter()
-            .map(|sample| sample.record.as_ref().map(crate::measure::slo::total).map(ms))
+            .map(|sample| sample.record.as_ref().map(quorate_ops::slo::total).map(ms))
             .collect(),
         ..FailoverFigures::default()
     }

@@ -7,7 +7,8 @@ use futures::future::{join_all, try_join_all};
 use quorate_client::admin::{NodeDescription, NodeRole, NodeStatus, PartitionDescription};
 
 use super::settings::{FailoverSettings, Fault};
-use crate::bench::harness::{Harness, ProgressFn};
+use crate::bench::harness::Harness;
+use crate::bench::target::ProgressFn;
 use crate::cluster::process::ProcessId;
 use crate::workload::LoadTracker;
 use crate::Error;

@@ -9,7 +9,8 @@ use quorate_proto::v1::Failover;
 
 use super::readiness::Baseline;
 use super::settings::{FailoverSettings, Fault};
-use crate::bench::harness::{Harness, ProgressFn};
+use crate::bench::harness::Harness;
+use crate::bench::target::ProgressFn;
 use crate::cluster::fault::Injection;
 use crate::cluster::process::ProcessId;
 use crate::measure::{Gap, GapTracker};

@@ -15,17 +15,16 @@ use jiff::Timestamp;
 pub use pause::{Pause, SlowWal};
 use quorate_client::{PartitionNo, StartAt};
 use quorate_proto::control::Retention;
-pub use resources::ProcessResources;
+pub use resources::{Bucket, ProcessResources, ProcessSample};
 use sampler::Sampler;
-pub use sampler::{Bucket, ProcessSample};
-use serde::Serialize;
 use tokio::time::MissedTickBehavior;
 
+use super::figures::SoakFigures;
 use super::fixed_rate::{FixedRate, FixedRateRun};
-use super::harness::{Harness, ProgressFn};
+use super::harness::Harness;
 use super::live_group::LiveGroup;
 use super::report::Report;
-use super::target::Target;
+use super::target::{ProgressFn, Target};
 use crate::measure::{ms, StallProbe};
 use crate::workload::LoadTracker;
 use crate::Error;
@@ -44,23 +43,6 @@ pub struct SoakSettings {
     pub load: FixedRate,
     /// The size limit of each partition, in bytes.
     pub retention_bytes: u64,
-}
-
-/// The figures of `bench soak`.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct SoakFigures {
-    /// When the load started, including its warm-up. All other times in seconds count from here.
-    pub started_at: Timestamp,
-    /// How long the load was measured. It is shorter than planned if the run was interrupted.
-    pub measured_seconds: f64,
-    /// Records that retention had deleted at the end. `None` if the cluster did not say.
-    pub deleted_records: Option<u64>,
-    /// Every period in which a record waited more than 200 ms for its acknowledgement or its delivery.
-    pub pauses: Vec<Pause>,
-    /// The data nodes, then the other processes on this host.
-    pub processes: Vec<ProcessResources>,
-    /// For each sample: its time in seconds, and the highest acknowledgement latency since the previous one.
-    pub worst_latency_ms: Vec<(f64, f64)>,
 }
 
 /// Runs the load until its end, or until `stop` completes. The audit compares the group's deliveries with the receipts.

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use quorate_ops::slo;
 use quorate_proto::v1::Failover;
 use serde::Serialize;
 
-use super::resources::ProcessResources;
-use super::sampler::{Bucket, ProcessSample};
+use super::resources::{Bucket, ProcessResources, ProcessSample};
 use super::seconds;
-use crate::measure::{ms, slo, Gap};
+use crate::measure::{ms, Gap};
 
 /// The observers' records use cluster time, which may differ from this host's clock.
 const CLOCK_TOLERANCE_US: i64 = 1_000_000;

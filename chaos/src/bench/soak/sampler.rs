@@ -8,9 +8,8 @@ use quorate_client::admin::NodeRole;
 use quorate_client::Channel;
 use quorate_proto::v1::replica_client::ReplicaClient;
 use quorate_proto::v1::MetricsRequest;
-use serde::Serialize;
 
-use super::resources::ProcessResources;
+use super::resources::{Bucket, ProcessResources, ProcessSample};
 use super::seconds;
 use crate::bench::harness::Harness;
 use crate::cluster::process::ProcessId;
@@ -28,47 +27,6 @@ const FLUSHES: &str = "quorate_wal_flush_seconds";
 const PURGES: &str = "quorate_wal_purge_seconds";
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
 const MIB: f64 = (1 << 20) as f64;
-
-/// One process at one time. A figure that could not be read is `None`.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct ProcessSample {
-    /// Seconds after the start of the load.
-    pub second: f64,
-    /// Resident memory.
-    pub memory_mib: Option<f64>,
-    /// Open file descriptors.
-    pub descriptors: Option<f64>,
-    /// Idempotency keys in the key windows of all the node's replicas.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub keys: Option<f64>,
-    /// Those of them that are in memory. The others are in the key index.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub keys_in_memory: Option<f64>,
-    /// The slowest WAL flush that ended since the previous sample.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub slowest_flush: Option<Bucket>,
-    /// The slowest purge of WAL files that ended since the previous sample.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub slowest_purge: Option<Bucket>,
-}
-
-/// A duration, as exactly as a histogram knows it.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Bucket {
-    /// The bucket's lower bound.
-    pub above_ms: f64,
-    /// Its upper bound. The last bucket has none.
-    pub at_most_ms: Option<f64>,
-}
-
-impl std::fmt::Display for Bucket {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.at_most_ms {
-            Some(at_most) => write!(f, "{} to {at_most} ms", self.above_ms),
-            None => write!(f, "above {} ms", self.above_ms),
-        }
-    }
-}
 
 /// Collects the samples of all processes.
 pub(super) struct Sampler {

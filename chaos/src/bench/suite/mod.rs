@@ -17,9 +17,8 @@ use serde::Serialize;
 pub use thresholds::{Outcome, Threshold};
 use tokio::time::{timeout_at, Instant};
 
-use super::harness::ProgressFn;
 use super::report::Report;
-use super::target::Target;
+use super::target::{ProgressFn, Target};
 use crate::Error;
 
 /// A benchmark that has not finished by then is cancelled, and the later ones are skipped. It leaves 10 s of the ten

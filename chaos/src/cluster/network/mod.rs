@@ -22,12 +22,12 @@ use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
 use parking_lot::{Mutex, MutexGuard};
+use quorate_ops::dev_layout::{host_number, NODES};
 use rustix::thread::{move_into_link_name_space, LinkNameSpaceType};
 
-use crate::cluster::layout::{host_number, NODES};
 use crate::Error;
 
-pub use crate::cluster::layout::{data_address, OBSERVER_ADDRESS};
+pub use quorate_ops::dev_layout::{data_address, OBSERVER_ADDRESS};
 pub use relay::Impairment;
 use relay::Relay;
 

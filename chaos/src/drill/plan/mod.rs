@@ -232,7 +232,7 @@ impl Plan {
         let load = &self.load;
         require((10..=50_000).contains(&load.rate), "load.rate", "must be 10 to 50000 records per second")?;
         require(
-            (crate::workload::payload::MIN_SIZE..=65_536).contains(&load.size),
+            (crate::audit::payload::MIN_SIZE..=65_536).contains(&load.size),
             "load.size",
             "must be 48 to 65536 bytes",
         )?;

@@ -3,13 +3,12 @@
 use futures::stream::{self, StreamExt};
 use quorate_client::admin::PartitionDescription;
 use quorate_client::{Client, StartAt};
+use quorate_ops::verify::compare_newest;
 
 use super::topology::{summarise, Topology};
 use super::{canary, cluster_lock, Runner};
-use crate::audit::Ledger;
-use crate::audit::{read_back, PartitionOffsets};
+use crate::audit::{read_back, Ledger, PartitionOffsets};
 use crate::drill::report::{Check, Failover, Phase};
-use crate::verify::compare_newest;
 use crate::Error;
 
 /// Partitions that are checked at the same time. A node reads for one of them at a time.
@@ -85,7 +84,7 @@ async fn examine(client: &Client, partition: &PartitionDescription) -> Finding {
     match client.list_offset(&partition.topic, partition.partition, StartAt::Latest).await {
         Ok(end) => match compare_newest(client, partition, end.get()).await {
             Ok(bytes_read) => Finding::Agrees { bytes_read },
-            Err(error) => Finding::Differs(error),
+            Err(error) => Finding::Differs(error.into()),
         },
         // The topic was deleted in the meantime.
         Err(refusal) if refusal.reason == quorate_client::Reason::UnknownTopic => Finding::Agrees { bytes_read: 0 },

@@ -7,7 +7,7 @@ use quorate_client::Client;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::measurements::{worst, Episode};
+use super::measurements::{worst, Episode, Victim};
 use super::Runner;
 use crate::drill::report::{Check, Report};
 use crate::group::{self, timing, Behaviour, GroupLoad, MemberNo};
@@ -20,29 +20,6 @@ const GROUP: &str = "chaos-canary";
 
 /// The members of the drill's group.
 pub(super) struct Consumers(GroupLoad);
-
-/// A member that a fault kills.
-pub(super) struct Victim {
-    pub(super) member: MemberNo,
-    partitions: Vec<u32>,
-    /// A reading of [`group::now`]. `None` until it is killed, and if it had exited before.
-    killed_at: Option<Duration>,
-}
-
-impl Victim {
-    pub(super) fn was_killed(&self) -> bool {
-        self.killed_at.is_some()
-    }
-
-    pub(super) fn evidence(&self) -> String {
-        let partitions: Vec<String> = self.partitions.iter().map(ToString::to_string).collect();
-        let noun = if partitions.len() == 1 { "partition" } else { "partitions" };
-        match self.killed_at {
-            Some(_) => format!("{} was killed while it owned {noun} {}", self.member, partitions.join(", ")),
-            None => format!("{} was not killed", self.member),
-        }
-    }
-}
 
 impl Consumers {
     /// Starts a new group at the end of the topic, and waits until it is stable.

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use quorate_client::admin::{ExplainReport, PartitionState};
 use quorate_client::Client;
+use quorate_ops::slo::{outages, Outage};
 
 use super::measurements::AckLog;
 use super::topology::summarise;
 use crate::drill::report::{format_ms, Check};
 use crate::measure::ms;
-use crate::measure::slo::{outages, Outage};
 
 /// `why` must show a stall that has lasted this long: a leader's last report is trusted for 1.5 s.
 const WHY_DELAY: Duration = Duration::from_secs(2);

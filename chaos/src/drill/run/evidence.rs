@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use quorate_client::admin::NodeDescription;
 
-use super::consumers::Victim;
+use super::measurements::Victim;
 use super::monitor::{Change, Monitor};
 use crate::drill::plan::{FaultKind, Requirement};
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use super::consumers::Victim;
 use crate::drill::report::{FaultRecord, Measurements, Second};
+use crate::group::MemberNo;
 use crate::measure::{self, ms, Latency};
 use crate::workload::Ack;
 
@@ -107,6 +107,29 @@ impl AckLog<'_> {
 /// The highest value; `None` if there is none, or if any is missing.
 pub(super) fn worst(values: impl Iterator<Item = Option<f64>>) -> Option<f64> {
     values.collect::<Option<Vec<f64>>>()?.into_iter().reduce(f64::max)
+}
+
+/// A member that a fault kills.
+pub(super) struct Victim {
+    pub(super) member: MemberNo,
+    pub(super) partitions: Vec<u32>,
+    /// A reading of [`group::now`]. `None` until it is killed, and if it had exited before.
+    pub(super) killed_at: Option<Duration>,
+}
+
+impl Victim {
+    pub(super) fn was_killed(&self) -> bool {
+        self.killed_at.is_some()
+    }
+
+    pub(super) fn evidence(&self) -> String {
+        let partitions: Vec<String> = self.partitions.iter().map(ToString::to_string).collect();
+        let noun = if partitions.len() == 1 { "partition" } else { "partitions" };
+        match self.killed_at {
+            Some(_) => format!("{} was killed while it owned {noun} {}", self.member, partitions.join(", ")),
+            None => format!("{} was not killed", self.member),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -30,18 +30,12 @@ use cluster_lock::{Attempt, ClusterLock};
 use consumers::Consumers;
 use guards::check_machine;
 pub use guards::reserved_time;
-use injector::Injector;
-use journal::Journal;
-use measurements::AckLog;
-use monitor::Monitor;
-use scenario::{Outcome, Scenario};
-use topology::Topology;
+use quorate_ops::dev_layout::{FileLayout, NODES};
 
 use super::config::Config;
 use super::plan::{ClusterKind, Plan, Requirement, WEEKLY};
 use super::report::{Check, Report, Skip, SkipCause};
 use crate::audit::end_offsets;
-use crate::cluster::layout::{FileLayout, NODES};
 use crate::cluster::store::{PrivateStore, StoreLocation};
 use crate::cluster::volume::Volume;
 use crate::cluster::{network, Cluster, ClusterAccess, LaunchOptions};
@@ -49,6 +43,12 @@ use crate::kafka::{self, KafkaLoad};
 use crate::measure::ms;
 use crate::workload::{LoadSpec, OpenLoop, DEFAULT_KEYS};
 use crate::Error;
+use injector::Injector;
+use journal::Journal;
+use measurements::AckLog;
+use monitor::Monitor;
+use scenario::{Outcome, Scenario};
+use topology::Topology;
 
 /// Size of each file system of a private cluster with disk faults, in MiB. The images are sparse files.
 const VOLUME_MIB: u64 = 1_024;

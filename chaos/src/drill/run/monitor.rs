@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_client::admin::{NodeDescription, NodeHealth, PartitionDescription};
 use quorate_client::Client;
 use tokio::task::JoinHandle;
@@ -57,14 +57,14 @@ impl Monitor {
             loop {
                 // Observers may be victims themselves. A sample that fails is skipped.
                 if let Ok(list) = admin.list_nodes().await {
-                    lock(&shared).observe_nodes(list.nodes);
+                    shared.lock().observe_nodes(list.nodes);
                 }
                 if let Ok(topic) = admin.describe_topic(&topic).await {
-                    topic.partitions.iter().for_each(|partition| lock(&shared).observe_partition(partition));
+                    topic.partitions.iter().for_each(|partition| shared.lock().observe_partition(partition));
                 }
                 let sent_at = load.now();
                 if let Ok(answer) = admin.explain_topic(&topic).await {
-                    let samples = &mut lock(&shared).why_samples;
+                    let samples = &mut shared.lock().why_samples;
                     samples.extend(WhySample::new(sent_at..load.now(), &answer).filter(|_| samples.len() < MAX_EVENTS));
                 }
                 tokio::time::sleep(INTERVAL).await;
@@ -75,19 +75,19 @@ impl Monitor {
 
     /// The changes of one node since an instant, oldest first.
     pub(super) fn changes(&self, node: &str, since: Instant) -> Vec<Change> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let events = state.events.iter().filter(|(at, name, _)| *at >= since && name == node);
         events.map(|(_, _, change)| change.clone()).collect()
     }
 
     /// Every answer of `why` so far.
     pub(super) fn why_samples(&self) -> Vec<WhySample> {
-        lock(&self.state).why_samples.clone()
+        self.state.lock().why_samples.clone()
     }
 
     /// Names of the nodes that have not been `up` for at least this long.
     pub(super) fn down_for(&self, duration: Duration) -> Vec<String> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.down_since.iter().filter(|(_, since)| since.elapsed() >= duration).map(|(name, _)| name.clone()).collect()
     }
 }
@@ -96,10 +96,6 @@ impl Drop for Monitor {
     fn drop(&mut self) {
         self.task.abort();
     }
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock()
 }
 
 impl State {

@@ -10,14 +10,15 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use quorate_client::admin::NodeDescription;
 use quorate_client::{Client, Offset};
+use quorate_ops::verify::{verify, ScanProgress};
 use rand::rngs::StdRng;
 use rand::SeedableRng;
 
 use super::cluster_lock::ClusterLock;
-use super::consumers::{Consumers, Victim};
+use super::consumers::Consumers;
 use super::evidence::Evidence;
 use super::injector::Injector;
-use super::measurements::Episode;
+use super::measurements::{Episode, Victim};
 use super::monitor::Monitor;
 use super::topology::{summarise, Topology};
 use super::{guards, tiering, Runner};
@@ -27,7 +28,6 @@ use crate::drill::report::{format_ms, FaultRecord};
 use crate::kafka::KafkaLoad;
 use crate::measure::ms;
 use crate::measure::tiering::StoreTraffic;
-use crate::verify::{verify, ScanProgress};
 use crate::workload::LoadTracker;
 use crate::Error;
 

@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use quorate_client::admin::{TieringStatus, TopicOptions};
 use quorate_client::{Client, Offset};
+use quorate_ops::verify::{verify_remote, ScanProgress};
 use quorate_proto::limits::RETENTION_BYTES_MIN;
 
 use crate::audit::end_offsets;
 use crate::cluster::store::PrivateStore;
 use crate::drill::report::Check;
 use crate::measure::tiering::{wait_for_status, StoreTraffic};
-use crate::verify::{verify_remote, ScanProgress};
 use crate::Error;
 
 /// Short intervals, so that a drill of a few seconds has many uploads and a sweep.

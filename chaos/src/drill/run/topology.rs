@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use quorate_client::admin::{NodeDescription, NodeRole, NodeStatus, PartitionDescription, ReplicaDescription};
 use quorate_client::{filled, Client, NodeId};
+use quorate_ops::dev_layout::NODES;
+use quorate_ops::health;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use crate::cluster::health;
-use crate::cluster::layout::NODES;
 use crate::drill::plan::{Fault, FaultKind, Target};
 use crate::Error;
 

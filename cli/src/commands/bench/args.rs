@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{value_parser, Args, Subcommand, ValueEnum};
+use quorate_chaos::audit::payload::MIN_SIZE;
 use quorate_chaos::bench::Fault;
-use quorate_chaos::workload::payload::MIN_SIZE;
 
 use crate::support::time::parse_duration;
 use crate::support::units::parse_size;

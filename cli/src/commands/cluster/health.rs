@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_chaos::cluster::health::problems;
 use quorate_client::admin::{
     ExplainReport, NodeDescription, NodeHealth, NodeRole, PartitionDescription, PartitionState,
 };
 use quorate_client::{Client, Reason};
+use quorate_ops::health::problems;
 use serde::Serialize;
 use serde_json::{json, Value};
 

@@ -64,7 +64,8 @@ fn the_helm_chart_renders_valid_configurations() {
     let written = quorate_offline(&[&init[..], &["--out", text(&out), "--output", "json"]].concat()).ok().json();
     let minimal = format!("clusterId={},node.replicas=4", written["cluster_id"].as_str().expect("an ID"));
     let full = format!("{minimal},chaos.enabled=true,kafka=false,node.walStorage.size=8Gi");
-    let full = format!("{full},node.settings=tail_cache_bytes = 134217728,observer.settings=log_filter = 'warn'");
+    let full =
+        format!("{full},node.settings=memory.tail_cache_bytes = 134217728,observer.settings=log_filter = 'warn'");
     let full = format!("{full},objectStore.url=file://{},objectStore.credentialsSecret=s3", text(folder.path()));
     let full = format!("{full},objectStore.serviceAccountName=archive");
     assert!(helm(&["template", "log"], "kafka=true").stderr.contains("clusterId"));

@@ -39,7 +39,7 @@ start_host() {
         sh "prod/$folder" "$(sed -n 's/^User=//p' "$unit")" $(sed -n 's/^ExecStart=//p' "$unit") &
 }
 for id in 1 2 3; do
-    sed -i '1i disk_ballast_bytes = 0' prod/{observer,node}-$id/*.toml
+    sed -i '1i disk.ballast_bytes = 0' prod/{observer,node}-$id/*.toml
     sed -i '1i wal_size = "dev"' prod/node-$id/server.toml
     start_host observer-$id quorate-observer
     start_host node-$id quorate

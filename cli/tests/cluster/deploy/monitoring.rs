@@ -4,9 +4,9 @@ use std::fs::File;
 use std::path::Path;
 use std::process::{Child, Command};
 
-use quorate_chaos::cluster::layout::ReservedPorts;
 use quorate_chaos::cluster::{Cluster, LaunchOptions};
 use quorate_client::Record;
+use quorate_ops::dev_layout::ReservedPorts;
 use serde_json::Value;
 
 use super::{deploy, has_programs, output, read, text, workspace};

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_chaos::cluster::layout::NODES;
 use quorate_chaos::cluster::ClusterView;
 use quorate_client::core::group::dead_letter::DeadLetter;
 use quorate_client::{Client, GroupEvent, Offset, PartitionNo, Reason, StartAt};
+use quorate_ops::dev_layout::NODES;
 
 use super::fixture::{events_until, next, next_error, within, Topic};
 use crate::common::{cluster, eventually, runtime};

@@ -12,13 +12,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
 use futures::FutureExt;
-use quorate_chaos::cluster::layout::NODES;
 use quorate_chaos::cluster::Cluster;
 use quorate_client::admin::{AclRule, AuthMethod, ResourcePattern, Right, TopicSpec};
 use quorate_client::{
     Client, ConnectError, ConnectErrorKind, Credentials, GroupConsumer, GroupEvent, KeyOutcome, Producer, Reason,
     Receipt, Record, Refusal, SecurityConfig, SendError, StartAt, TlsConnector,
 };
+use quorate_ops::dev_layout::NODES;
 use quorate_proto::ids::ClusterId;
 use serde_json::json;
 

@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use quorate_chaos::cluster::layout::ReservedPorts;
-use quorate_chaos::cluster::parent_pipe::ParentPipe;
 use quorate_chaos::cluster::process::{descendants, ProcessId, Signal};
+use quorate_ops::dev_layout::ReservedPorts;
+use quorate_ops::parent_pipe::ParentPipe;
 
 use super::fixture::{shared, User};
 use crate::common::{binary, pipe, quorate, quorate_offline, until};
@@ -67,7 +67,7 @@ fn the_folders_of_cluster_init_start_a_secure_cluster() {
             }
         }
         let small = if role == "server" { "wal_size = \"dev\"\n" } else { "" };
-        fs::write(&config, format!("{small}disk_ballast_bytes = 0\n{settings}")).expect("writes");
+        fs::write(&config, format!("{small}disk.ballast_bytes = 0\n{settings}")).expect("writes");
         quorate_offline(&["config", "lint", role, "--config", text(&config)]).ok();
         printed += &quorate_offline(&["config", "show", role, "--config", text(&config)]).ok().text();
         let log = fs::File::options().create(true).append(true).open(&log).expect("a log");

@@ -3,9 +3,9 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use quorate_chaos::cluster::layout::NODES;
 use quorate_chaos::cluster::Cluster;
 use quorate_client::Record;
+use quorate_ops::dev_layout::NODES;
 use serde_json::Value;
 
 use crate::common::{quorate, runtime, until};

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 
-use quorate_chaos::cluster::layout::ReservedPorts;
+use quorate_ops::dev_layout::ReservedPorts;
 use quorate_testing::has_programs;
 use serde_json::json;
 

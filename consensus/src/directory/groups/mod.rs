@@ -24,12 +24,11 @@ use quorate_proto::ids::{GroupEpoch, OperationId, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::AuditRecord;
 
+use super::outcome::ApplyResult;
+use super::{Applied, Directory, Topic};
 pub use command::{GroupChange, GroupCommand, MemberUpdate};
 pub use model::{ConsumerGroup, Member, Ownership, Subscription};
 use tombstones::Tombstones;
-
-use super::apply::ApplyResult;
-use super::{Applied, Directory, Topic};
 
 /// A rebuild adds this to the epoch counter. It exceeds the number of commands that can have followed a node's copy.
 const EPOCH_JUMP: u64 = 1 << 40;

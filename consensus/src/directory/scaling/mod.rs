@@ -16,7 +16,7 @@ use quorate_proto::ids::{DiskId, Incarnation, NodeId, OperationId, RaftGroupId, 
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 
-use super::apply::{Applied, ApplyResult};
+use super::outcome::{Applied, ApplyResult};
 use super::{Directory, Task, REPLICATION_FACTOR};
 use crate::rule::Rule;
 

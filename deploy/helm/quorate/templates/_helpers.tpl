@@ -77,8 +77,8 @@ peer_listen = "0.0.0.0:7401"
 peer_advertise = "{{ $host }}:7401"
 metrics_listen = "0.0.0.0:9301"
 {{- if $values.kafka }}
-kafka_listen = "0.0.0.0:9092"
-kafka_advertise = "{{ $host }}:9092"
+kafka.listen = "0.0.0.0:9092"
+kafka.advertise = "{{ $host }}:9092"
 {{- end }}
 {{- with $values.objectStore.url }}
 object_store_url = {{ quote . }}

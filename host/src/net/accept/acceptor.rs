@@ -10,14 +10,10 @@
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorate_tls::NodeTls;
-use rustix::process::{getrlimit, Resource};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -25,6 +21,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio_stream::Stream;
 
 use super::admission::Admission;
+use super::usage::{ConnectionSlot, ConnectionUsage, Purpose};
 use super::Accepted;
 use crate::net::failure_log;
 
@@ -32,87 +29,8 @@ use crate::net::failure_log;
 pub(crate) const UNAUTHENTICATED_MAX: usize = if cfg!(test) { 16 } else { 1_024 };
 /// Pause after an error of `accept`, which would otherwise fail again at once.
 const BACKOFF: Duration = Duration::from_millis(100);
-/// The limit counts as reached for this long after a connection was closed because of it.
-const LIMIT_REPORTED_FOR: Duration = Duration::from_secs(10);
 /// Capacity of the queue of connections that the server has not taken yet.
 const QUEUE: usize = 64;
-
-/// What a listener serves. This decides its share of the file descriptors.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
-    /// gRPC for applications and tools: half of the descriptors.
-    Clients,
-    /// The Kafka protocol: a quarter.
-    Kafka,
-    /// gRPC for other nodes: a sixteenth.
-    Peers,
-    /// HTTP/1.1 for Prometheus: a sixty-fourth.
-    Metrics,
-    /// HTTP/1.1 for browsers: a sixteenth.
-    Console,
-}
-
-impl Purpose {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Clients => "client",
-            Self::Kafka => "kafka",
-            Self::Peers => "peer",
-            Self::Metrics => "metrics",
-            Self::Console => "console",
-        }
-    }
-
-    /// Read for each connection, because the limit of a running process can be changed.
-    fn limit(self) -> u64 {
-        let share = match self {
-            Self::Clients => 2,
-            Self::Kafka => 4,
-            Self::Peers | Self::Console => 16,
-            Self::Metrics => 64,
-        };
-        (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / share).max(2)
-    }
-}
-
-/// How many connections a listener has, and whether it has reached its limit.
-#[derive(Clone, Debug, Default)]
-pub struct ConnectionUsage(Arc<UsageState>);
-
-#[derive(Debug, Default)]
-struct UsageState {
-    open: AtomicU64,
-    /// The limit, and when it last caused a connection to be closed.
-    reached: Mutex<Option<(u64, Instant)>>,
-}
-
-impl ConnectionUsage {
-    /// The limit, if it has caused a connection to be closed within the last 10 s.
-    #[must_use]
-    pub fn limit_reached(&self) -> Option<u64> {
-        let reached = *self.0.reached.lock();
-        reached.filter(|(_, at)| at.elapsed() < LIMIT_REPORTED_FOR).map(|(limit, _)| limit)
-    }
-}
-
-/// Counts one connection against the limit. Keep it for as long as the socket is open.
-#[derive(Debug)]
-pub(super) struct ConnectionSlot(ConnectionUsage, Purpose);
-
-impl ConnectionSlot {
-    fn take(usage: &ConnectionUsage, purpose: Purpose) -> Self {
-        usage.0.open.fetch_add(1, Relaxed);
-        metrics::gauge!("quorate_connections", "listener" => purpose.name()).increment(1);
-        Self(usage.clone(), purpose)
-    }
-}
-
-impl Drop for ConnectionSlot {
-    fn drop(&mut self) {
-        self.0 .0.open.fetch_sub(1, Relaxed);
-        metrics::gauge!("quorate_connections", "listener" => self.1.name()).decrement(1);
-    }
-}
 
 /// The connections of one listener. The listener closes when this is dropped. The stream never yields an error.
 #[derive(Debug)]
@@ -227,11 +145,10 @@ async fn accept(listener: TcpListener, limit: impl Fn() -> u64, usage: Connectio
             }
         };
         let limit = limit();
-        let is_full = usage.0.open.load(Relaxed) >= limit;
+        let is_full = usage.check_full(limit);
         if is_full {
             tracing::warn!(listener = name, limit, "connection limit reached; raise the limit on open files");
             metrics::counter!("quorate_connections_refused_total", "listener" => name).increment(1);
-            *usage.0.reached.lock() = Some((limit, Instant::now()));
         }
         if is_full || (is_tls && newcomers.has_at_least(UNAUTHENTICATED_MAX)) {
             if !newcomers.evict().await {

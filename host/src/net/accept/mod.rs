@@ -7,19 +7,20 @@
 mod acceptor;
 mod admission;
 mod connection;
+mod usage;
 
-use std::fs;
-use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::{fs, io};
 
 use quorate_tls::NodeTls;
 
-use acceptor::ConnectionSlot;
+pub use acceptor::Incoming;
 #[cfg(test)]
 pub(super) use acceptor::UNAUTHENTICATED_MAX;
-pub use acceptor::{ConnectionUsage, Incoming, Purpose};
 pub use connection::{Accepted, ConnectionInfo};
 pub use quorate_tls::{NoIdentity, PeerCertificate};
+use usage::ConnectionSlot;
+pub use usage::{ConnectionUsage, Purpose};
 
 /// The maximum size of a request's headers on every listener, in bytes. It leaves space for a large JWT.
 pub const MAX_HEADER_BYTES: u32 = 16 << 10;

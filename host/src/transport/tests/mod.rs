@@ -20,7 +20,7 @@ use tokio::sync::{oneshot, Notify};
 
 use super::link::Link;
 use super::*;
-use crate::listen;
+use crate::net::accept;
 
 mod snapshots;
 mod tls;
@@ -139,7 +139,7 @@ impl Node {
         let inbox = Arc::new(Inbox::default());
         let staging = TestStaging::default();
         let (address, incoming) =
-            listen::incoming(listen::Purpose::Peers, "127.0.0.1:0".parse().unwrap(), config.tls.as_ref()).unwrap();
+            accept::incoming(accept::Purpose::Peers, "127.0.0.1:0".parse().unwrap(), config.tls.as_ref()).unwrap();
         let service = peer_server(&config, Arc::clone(&inbox) as Arc<dyn PeerSink>, Arc::new(staging.clone()));
         let serving = server().serve_with_incoming(service, incoming);
         let server = tokio::spawn(async move { serving.await.unwrap() });

@@ -151,6 +151,11 @@ impl LocalReplica {
         &self.raft
     }
 
+    /// Objects stay readable, and retention deletes them, after tiering has been turned off.
+    pub(crate) fn uses_tiering(&self) -> bool {
+        self.assignment().retention.tiered || self.assignment().recovered || self.state_machine().remote().version() > 0
+    }
+
     /// For calls that produce no effects; see [`Self::step`].
     pub(crate) fn raft_mut(&mut self) -> &mut Replica {
         &mut self.raft

@@ -18,7 +18,6 @@ use quorate_proto::time::{BootTime, LogTime};
 use crate::node::context::Context;
 use crate::node::effect::NodeEffect;
 use crate::node::local::LocalReplica;
-use crate::node::tiering;
 use crate::partition::RemoteLog;
 
 /// The maximum number of closed segments in one survey. Later ones are trimmed after the next survey.
@@ -131,7 +130,8 @@ impl LogTrimmer {
     pub(crate) fn survey_if_due(&mut self, local: &LocalReplica, ctx: &mut Context<'_>) {
         let (retention, state) = (local.assignment().retention, local.state_machine());
         let is_empty = state.low_watermark() == state.high_watermark();
-        let (limits, is_tiered) = (&ctx.config.limits, tiering::is_used(local));
+        let limits = &ctx.config.limits;
+        let is_tiered = local.uses_tiering();
         let is_settled = is_empty || (retention.is_unlimited() && !is_tiered && self.survey.oldest.is_some());
         let interval = match is_tiered {
             true => limits.retention_check_interval.min(limits.tiering.roll_interval / SEGMENTS_PER_LIMIT),

@@ -4,26 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_proto::control::Shard;
-use quorate_proto::ids::NodeId;
 use quorate_proto::time::BootTime;
 
+use super::summary::ShardSummary;
 use crate::node::limits::load::Usage;
 use crate::node::peers::Peers;
 
 /// The interval between two summaries. A peer counts as reachable for several times as long.
 const INTERVAL: Duration = Duration::from_millis(250);
-
-/// What one shard knows that concerns the whole node.
-#[derive(Clone, Debug)]
-pub struct ShardSummary {
-    pub(super) from: Shard,
-    keys: u64,
-    guaranteed_keys: u64,
-    /// When it last heard from each peer.
-    last_heard: Vec<(NodeId, BootTime)>,
-    /// The bytes of log entries that it has received from each peer since its previous summary.
-    received_bytes: BTreeMap<NodeId, u64>,
-}
 
 /// Sends this shard's summaries, and keeps those of the others.
 #[derive(Debug)]

@@ -14,11 +14,12 @@
 
 mod exchange;
 mod routing;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod trust;
 
 pub(crate) use exchange::ShardExchange;
-pub use exchange::ShardSummary;
 pub use routing::{owner, split};
+pub use summary::ShardSummary;
 pub use trust::LogTrust;

@@ -10,8 +10,6 @@
 mod job;
 mod planner;
 
-use std::time::Duration;
-
 use quorate_proto::entry::EntryBuilder;
 use quorate_proto::ids::{LogIndex, Offset};
 use quorate_proto::internal::tiering_entry::Change;
@@ -28,30 +26,6 @@ use crate::node::local::LocalReplica;
 use crate::node::retention::segments::{trim_point, SegmentSurvey};
 use crate::partition::RemoteLog;
 use planner::Planner;
-
-/// The intervals and sizes of tiered storage.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TieringLimits {
-    /// A segment is sealed once its first record is this old. Group offsets reach the bucket at the same interval.
-    pub roll_interval: Duration,
-    /// The delay after a failed upload.
-    pub retry_delay: Duration,
-    /// A leader looks for orphaned and missing objects when it takes over, and then at this interval.
-    pub sweep_interval: Duration,
-    /// The number of segments in a page.
-    pub page_segments: usize,
-}
-
-impl Default for TieringLimits {
-    fn default() -> Self {
-        Self {
-            roll_interval: Duration::from_secs(300),
-            retry_delay: Duration::from_secs(2),
-            sweep_interval: Duration::from_secs(3_600),
-            page_segments: 128,
-        }
-    }
-}
 
 /// Where the current job stands.
 #[derive(Debug, Default)]
@@ -111,7 +85,7 @@ impl Tiering {
         local: &mut LocalReplica,
         ctx: &Context<'_>,
     ) {
-        if !is_used(local) {
+        if !local.uses_tiering() {
             return;
         }
         self.survey = survey.clone();
@@ -151,7 +125,7 @@ impl Tiering {
     /// entry of earlier terms, so it knows all objects that they committed.
     pub(crate) fn advance(&mut self, handing_off: bool, local: &mut LocalReplica, ctx: &mut Context<'_>) {
         self.leadership.take_if(|leader| Some(leader.last_job.term) != local.leader_term());
-        if !is_used(local) || handing_off || ctx.shutting_down {
+        if !local.uses_tiering() || handing_off || ctx.shutting_down {
             return;
         }
         let Some(term) = local.serving_term(ctx.now) else { return };
@@ -178,7 +152,7 @@ impl Tiering {
     /// The leader's report. `None` on a follower, or if the partition does not use tiered storage.
     pub(crate) fn status(&self, local: &LocalReplica) -> Option<Box<TieringStatus>> {
         let (leader, state) =
-            (self.leadership.as_ref().filter(|_| local.is_leader() && is_used(local))?, local.state_machine());
+            (self.leadership.as_ref().filter(|_| local.is_leader() && local.uses_tiering())?, local.state_machine());
         let is_waiting = local.assignment().retention.tiered && state.upload_start() < state.high_watermark();
         let (pending_since, pending_bytes) = self.survey.not_uploaded.filter(|_| is_waiting).unwrap_or_default();
         let local_start: Offset = state.remote().local_start().max(state.low_watermark());
@@ -194,11 +168,6 @@ impl Tiering {
             damaged: failure.is_some_and(|failure| failure.is_damage),
         }))
     }
-}
-
-/// Objects stay readable, and retention deletes them, after tiering has been turned off.
-pub(crate) fn is_used(local: &LocalReplica) -> bool {
-    local.assignment().retention.tiered || local.assignment().recovered || local.state_machine().remote().version() > 0
 }
 
 fn propose(change: &Change, local: &mut LocalReplica, ctx: &Context<'_>) -> Option<LogIndex> {

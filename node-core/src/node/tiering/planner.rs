@@ -13,7 +13,7 @@ use quorate_proto::tiering::{JobId, ObjectName};
 use quorate_proto::time::BootTime;
 
 use super::job::{JobFailure, Sweep, TieringJob};
-use super::TieringLimits;
+use crate::node::config::TieringLimits;
 use crate::node::local::LocalReplica;
 use crate::partition::RemoteLog;
 

@@ -8,8 +8,8 @@ use quorate_proto::limits::CLOCK_JUMP_THRESHOLD;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 
-use super::plan_token;
 use crate::observer::context::{AdminCall, Context, SharedState};
+use crate::observer::plan_token;
 
 const SUBJECT: &str = "cluster time";
 const EFFECT: &str = "Expiry resumes on the partitions where it was paused. Their current \

@@ -7,7 +7,6 @@ use quorate_proto::access::PolicyChange;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::BootTime;
 
-use super::rebuild;
 use crate::observer::audit::describe;
 use crate::observer::context::{AdminCall, Context};
 use crate::observer::event::AdminRequest;
@@ -30,7 +29,7 @@ pub fn change(
     let subject = change.subject();
     ctx.ensure_leading(&subject)?;
     // The nodes would ignore the change, and the rebuild would discard it.
-    rebuild::ensure_not_needed(ctx, sessions, &subject)?;
+    sessions.ensure_no_rebuild_needed(ctx, &subject)?;
     ctx.propose_admin(call, CommandKind::Access(change), &subject)
 }
 

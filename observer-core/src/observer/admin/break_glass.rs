@@ -14,9 +14,9 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 
 use super::lookup::{self, PartitionName};
-use super::plan_token;
 use crate::arbiter::{permit_for, reporting_member, serving_leader, Arbiter, NEEDS_OPERATOR_AFTER};
 use crate::observer::context::{AdminCall, Context, SharedState};
+use crate::observer::plan_token;
 
 /// The usual time until a proposed permit is applied.
 const COMMIT_LATENCY: Duration = Duration::from_millis(100);

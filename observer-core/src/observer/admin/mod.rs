@@ -18,7 +18,6 @@ pub mod explain;
 mod feature_level;
 mod leaders;
 mod lookup;
-pub mod plan_token;
 pub mod rebuild;
 mod replicas;
 pub mod scaling;

@@ -17,11 +17,11 @@ use quorate_proto::ids::{Incarnation, NodeId, PermitEpoch, RaftGroupId, ReplicaI
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{human_duration, BootTime};
 
-use super::plan_token;
 use crate::arbiter::ClusterView;
 use crate::observer::context::{AdminCall, Context, SharedState};
 use crate::observer::health::RejoinBarrier;
 use crate::observer::nodes::Sessions;
+use crate::observer::plan_token;
 
 /// Added to the permit epoch of a partition with too few reports. It exceeds any possible number of permits.
 const UNKNOWN_EPOCH_JUMP: u64 = 1 << 40;
@@ -42,17 +42,6 @@ pub struct RebuildPlan {
 
 fn refused(what: String, action: &str) -> Refusal {
     Refusal::new(Reason::RefusedUnsafe, what, SUBJECT, action)
-}
-
-/// Refuses to add to the directory while data nodes have cached a newer one.
-pub fn ensure_not_needed(state: &SharedState, sessions: &Sessions, subject: &str) -> Result<(), Refusal> {
-    let ahead = sessions.nodes_with_newer_directory(state);
-    if ahead.is_empty() {
-        return Ok(());
-    }
-    let problem = if state.directory().is_empty() { "lost" } else { "have an old copy of" };
-    let what = format!("the observers {problem} their directory; a newer one is cached on {}", ahead.join(", "));
-    Err(Refusal::new(Reason::NeedsOperator, what, subject, "rebuild it first: docs/runbooks/observers-rebuild.md"))
 }
 
 pub fn plan(

@@ -14,12 +14,13 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::slot::Partitioner;
 use quorate_proto::time::{BootTime, LogTime};
 
-use super::{feature_level, plan_token, rebuild};
+use super::feature_level;
 use crate::arbiter::DecisionInputs;
 use crate::observer::context::{AdminCall, Context, SharedState};
 use crate::observer::health::DiskHealth;
 use crate::observer::log::Pending;
 use crate::observer::nodes::Sessions;
+use crate::observer::plan_token;
 
 /// The elapsed grace period of a deleted topic is logged at least this often.
 const PURGE_LOG_INTERVAL: Duration = Duration::from_secs(600);
@@ -68,7 +69,7 @@ pub fn create(
     let subject = subject(&name);
     ctx.ensure_leading(&subject)?;
     disk.ensure_space(ctx, &subject)?;
-    rebuild::ensure_not_needed(ctx, sessions, &subject)?;
+    sessions.ensure_no_rebuild_needed(ctx, &subject)?;
     if partitions == 0 || partitions > MAX_PARTITIONS {
         let what = format!("the partition count is {partitions}, but must be from 1 to {MAX_PARTITIONS}");
         return Err(Refusal::new(Reason::InvalidArgument, what, subject, "choose a count in that range"));

@@ -17,9 +17,9 @@ use quorate_proto::v1::{self, PartitionReset, ResetGroupRequest};
 
 use super::request::{self, ensure_serving, invalid};
 use super::SUBJECT;
-use crate::observer::admin::plan_token;
 use crate::observer::context::{AdminCall, Context, SharedState};
 use crate::observer::nodes::Sessions;
+use crate::observer::plan_token;
 
 /// The number of plans retained. The oldest is evicted first.
 const MAX_PLANS: usize = 256;

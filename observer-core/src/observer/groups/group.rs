@@ -13,9 +13,9 @@ use quorate_proto::time::{human_duration, BootTime};
 use quorate_proto::v1;
 
 use super::session::{GrantEnd, Grants, Phase, Session};
-use super::{respond, GroupEvent, GroupEventKind, RemovalCause, Streams};
+use super::{respond, Streams};
 use crate::observer::context::Context;
-use crate::observer::effect::ObserverEffect;
+use crate::observer::effect::{GroupEvent, GroupEventKind, ObserverEffect, RemovalCause};
 use crate::observer::log::Pending;
 
 /// The maximum number of joins in one command.

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_proto::groups::{GroupName, MEMBERS_MAX, SESSION_TIMEOUT};
-use quorate_proto::ids::{MemberId, PartitionNo, Ticket};
+use quorate_proto::ids::{MemberId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
@@ -38,51 +38,6 @@ const MAX_STREAMS: usize = 2 * MEMBERS_MAX;
 const SUBJECT: &str = "consumer groups";
 /// How long a client should wait after `BUSY`.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-
-/// A change of a group's members, for logs and metrics. Only the observer leader reports it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupEvent {
-    /// The group.
-    pub group: GroupName,
-    /// The member's name.
-    pub member: String,
-    /// What happened.
-    pub kind: GroupEventKind,
-}
-
-/// What happened to a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GroupEventKind {
-    /// It joined.
-    Joined,
-    /// It was removed.
-    Removed(RemovalCause),
-    /// It did not release this partition within its revoke timeout, so the partition moves without a release.
-    RevokeTimedOut(PartitionNo),
-}
-
-/// Why a member was removed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RemovalCause {
-    /// It closed its stream, or its process exited.
-    StreamClosed,
-    /// It sent no heartbeat for the session timeout.
-    SessionTimeout,
-    /// Its topic was deleted.
-    TopicDeleted,
-}
-
-impl RemovalCause {
-    /// The cause as a metric label.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::StreamClosed => "stream_closed",
-            Self::SessionTimeout => "session_timeout",
-            Self::TopicDeleted => "topic_deleted",
-        }
-    }
-}
 
 /// The open member streams. Events of any other stream are ignored.
 #[derive(Debug, Default)]

@@ -12,7 +12,6 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 
 use super::SUBJECT;
-use crate::observer::admin::rebuild;
 use crate::observer::context::{Context, SharedState};
 use crate::observer::nodes::Sessions;
 
@@ -24,7 +23,7 @@ pub(super) fn principal(text: &str) -> String {
 /// groups exist, or issue epochs a second time (protocol M5).
 pub(super) fn ensure_serving(state: &SharedState, nodes: &Sessions) -> Result<(), Refusal> {
     state.ensure_leading(SUBJECT)?;
-    rebuild::ensure_not_needed(state, nodes, SUBJECT)
+    nodes.ensure_no_rebuild_needed(state, SUBJECT)
 }
 
 pub(super) fn invalid(name: &GroupName, what: impl Into<String>, action: &str) -> Refusal {

@@ -10,7 +10,7 @@ use quorate_proto::ids::{GroupEpoch, Ticket};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 
-use super::RemovalCause;
+use crate::observer::effect::RemovalCause;
 
 /// A member's grants in the directory, including revoked ones.
 pub(super) type Grants = [(v1::Grant, Ownership)];

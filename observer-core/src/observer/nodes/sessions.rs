@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_consensus::directory::Directory;
 use quorate_proto::control::{Hello, SessionDown};
 use quorate_proto::ids::{ClusterId, DirectoryVersion, Incarnation, NodeId, Ticket};
-use quorate_proto::refusal::Refusal;
+use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 
 use crate::arbiter::ClusterView;
@@ -194,6 +194,17 @@ impl Sessions {
     /// Whether the node has cached a directory that is newer than `directory`, or unrelated to it.
     pub fn has_newer_directory(&self, session: Ticket, directory: &Directory) -> bool {
         self.open.get(&session).is_some_and(|session| session.has_newer_directory(directory))
+    }
+
+    /// Refuses to add to the directory while data nodes have cached a newer one.
+    pub fn ensure_no_rebuild_needed(&self, state: &SharedState, subject: &str) -> Result<(), Refusal> {
+        let ahead = self.nodes_with_newer_directory(state);
+        if ahead.is_empty() {
+            return Ok(());
+        }
+        let problem = if state.directory().is_empty() { "lost" } else { "have an old copy of" };
+        let what = format!("the observers {problem} their directory; a newer one is cached on {}", ahead.join(", "));
+        Err(Refusal::new(Reason::NeedsOperator, what, subject, "rebuild it first: docs/runbooks/observers-rebuild.md"))
     }
 
     /// The sorted names of the nodes that have cached a newer directory than the observers have.

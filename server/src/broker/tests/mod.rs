@@ -23,8 +23,8 @@ use quorate_proto::ids::{
 use quorate_proto::time::LogTime;
 
 use super::*;
+use crate::config::CatchUpSettings;
 use crate::limits::Quota;
-use crate::read::catch_up::CatchUpSettings;
 use crate::read::partition_view::TailCacheBudget;
 use crate::storage::{Storage, StorageSettings};
 
@@ -91,7 +91,7 @@ fn node_with(limits: ClientLimits) -> Node {
     let catch_up = CatchUpReader::start(storage.clone(), Arc::clone(&clock) as Arc<dyn Clock>, &bounds).unwrap();
     let (post, requests) = mailbox(100);
     let (closing, closed) = watch::channel(false);
-    let (catch_up, no_store) = (Arc::new(catch_up), crate::tiering::ObjectStore::open(&Default::default(), None));
+    let (catch_up, no_store) = (Arc::new(catch_up), crate::object_store::ObjectStore::open(&Default::default(), None));
     let backend = Backend {
         cluster: CLUSTER,
         node: NodeId(1),

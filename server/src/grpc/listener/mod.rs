@@ -12,7 +12,7 @@ use futures::StreamExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http2::Builder;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use quorate_host::listen::{self, Accepted};
+use quorate_host::net::accept::{self, Accepted};
 use quorate_host::security::SecurityService;
 use tokio::sync::watch;
 use tonic::body::Body;
@@ -21,10 +21,9 @@ use tonic::service::Routes;
 use tonic::Status;
 use tower::Layer;
 
-use socket::Socket;
-
 use super::identity;
 use crate::broker::Broker;
+use socket::Socket;
 
 /// A connection that is silent for this long is pinged.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -44,7 +43,7 @@ const SMALL_FRAME: u32 = 32 << 10;
 const MAX_STREAMS: u32 = 1_024;
 
 /// Serves `routes` until the node is `closing`.
-pub(super) async fn serve(mut incoming: listen::Incoming, routes: Routes, broker: &Broker) {
+pub(super) async fn serve(mut incoming: accept::Incoming, routes: Routes, broker: &Broker) {
     let routes = broker.security().layer(identity::requirement).layer(routes.prepare());
     // Each connection holds a clone, so the reference count is the number of connections.
     let open = Arc::new(());
@@ -78,7 +77,7 @@ fn spawn_connection(stream: Accepted, open: Arc<()>, routes: SecurityService<Rou
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(frame)
         .max_concurrent_streams(MAX_STREAMS)
-        .max_header_list_size(listen::MAX_HEADER_BYTES)
+        .max_header_list_size(accept::MAX_HEADER_BYTES)
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .auto_date_header(false)

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{ready, Context, Poll};
 
-use quorate_host::listen::Accepted;
+use quorate_host::net::accept::Accepted;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::SocketControl;

@@ -41,7 +41,7 @@ fn request(method: &str) -> http::Request<Body> {
 
 #[tokio::test]
 async fn a_closing_node_ends_its_connections_and_accepts_no_more() {
-    let (address, incoming) = listen::incoming(listen::Purpose::Clients, "127.0.0.1:0".parse().unwrap(), None).unwrap();
+    let (address, incoming) = accept::incoming(accept::Purpose::Clients, "127.0.0.1:0".parse().unwrap(), None).unwrap();
     let node = node();
     let broker = Arc::clone(&node.broker);
     let listener = tokio::spawn(async move { serve(incoming, Routes::new(Stub), &broker).await });

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_host::listen::ConnectionUsage;
+use quorate_host::net::accept::ConnectionUsage;
 use quorate_node_core::node::effect::ObserverTarget;
 use quorate_node_core::node::NodeEvent;
 use quorate_proto::control::{SessionDown, SessionUp};

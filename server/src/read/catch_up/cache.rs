@@ -201,7 +201,9 @@ mod tests {
 
     #[test]
     fn slow_readers_keep_their_blocks_where_plain_lru_evicts_them() {
-        let default = ServerConfig { memory_bytes: Some(8 << 30), ..Default::default() }.memory().catch_up_cache_bytes;
+        let mut config = ServerConfig::default();
+        config.memory.bytes = Some(8 << 30);
+        let default = config.memory().catch_up_cache_bytes;
         assert!(READERS * BLOCK <= default, "they fit in the default cache of a small host");
         let (mut cache, mut at) = (BlockCache::new(READERS * BLOCK), HashMap::new());
         let mut plain = PlainLru { blocks: HashMap::new(), uses: BTreeMap::new(), clock: 0 };

@@ -33,23 +33,13 @@ pub use readers::{BatchRead, ReadLimit};
 pub use remote::RemoteReader;
 pub use throttle::{LatencySum, PublishLoad, ReadLimits, Throttle};
 
+use crate::config::CatchUpSettings;
 use crate::storage::{StorageError, StorageHandle};
 use rate_limiter::{QueuePosition, RateLimiter};
 use threads::{ReadRequest, Shared};
 
 /// Blocks are rarely larger: one entry plus one index interval.
 const LARGE_BLOCK_BYTES: usize = 1 << 20;
-
-/// The settings for catch-up reads.
-#[derive(Clone, Debug)]
-pub struct CatchUpSettings {
-    /// Number of reader threads.
-    pub threads: usize,
-    /// Size of the block cache in bytes.
-    pub cache_bytes: u64,
-    /// Initial limit on the bytes read from disk per second, and on the bytes returned per second.
-    pub bytes_per_second: u64,
-}
 
 /// Reads records that have left the tail cache. Dropping it stops its threads.
 pub struct CatchUpReader {

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::rate_limiter::RateLimiter;
 use super::readers::{BatchRead, Need, ReadLimit, ReaderId, Readers};
-use super::CatchUpSettings;
+use crate::config::CatchUpSettings;
 use crate::storage::{Block, BlockId, BufferPool, SegmentView, StorageError, StorageHandle};
 
 /// A reader that is idle for this long is removed, with its cached blocks.

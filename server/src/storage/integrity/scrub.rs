@@ -15,8 +15,8 @@ use quorate_host::space::is_out_of_descriptors;
 use quorate_host::wal::{log_files, verify_file, LogDamage};
 use quorate_proto::ids::RaftGroupId;
 
-use super::checksums::{drop_page_cache, verify, ReadPacer};
 use super::verify::FlushedFiles;
+use crate::storage::checksums::{drop_page_cache, verify, ReadPacer};
 use crate::storage::handle::StorageHandle;
 use crate::storage::paths::group_dir;
 use crate::storage::snapshot::parts::SnapshotFile;

@@ -20,8 +20,8 @@ use quorate_proto::file_header::FileKind;
 use quorate_proto::ids::Offset;
 use rustix::fs::{fadvise, Advice};
 
-use super::checksums;
 use crate::storage::checkpoint::{Checkpoint, FileLength, StoredSegment};
+use crate::storage::checksums;
 use crate::storage::file::{self, FIRST_ENTRY};
 use crate::storage::keys::runs::KeyRuns;
 use crate::storage::paths::generation_dir;

@@ -25,9 +25,10 @@ use quorate_proto::ids::RaftGroupId;
 
 use super::incremental::{self, ReusableSegments};
 use crate::storage::checkpoint::{Checkpoint, StoredSegment};
+use crate::storage::checksums;
+use crate::storage::checksums::ReadPacer;
 use crate::storage::error::StorageError;
 use crate::storage::file;
-use crate::storage::integrity::checksums::{self, ReadPacer};
 use crate::storage::paths::{generation_dir, group_dir, INCOMING, TRANSFER};
 use crate::storage::segment::writer::WRITE_BACK_EVERY;
 use crate::storage::snapshot::parts::part_file;

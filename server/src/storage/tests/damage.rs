@@ -8,8 +8,8 @@ use bytes::Bytes;
 use quorate_proto::ids::{LogIndex, Offset, ReplicaId, Term};
 
 use super::{create, newest, ten, GROUP};
+use crate::storage::checksums;
 use crate::storage::file::HEADER_LEN;
-use crate::storage::integrity::checksums;
 use crate::storage::{start_scrub, ScrubSettings, Storage, StorageError, StorageNotice, StorageSettings};
 
 #[test]

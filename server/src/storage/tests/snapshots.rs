@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_proto::ids::{LogIndex, Offset, Term};
 
 use super::{create, read_all, ten, GROUP};
-use crate::storage::integrity::checksums::ReadPacer;
+use crate::storage::checksums::ReadPacer;
 use crate::storage::partition::PartitionFiles;
 use crate::storage::paths::{generation_dir, group_dir};
 use crate::storage::snapshot::incremental::{self, ReusableSegments};

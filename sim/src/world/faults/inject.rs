@@ -68,22 +68,7 @@ impl World {
                 }
                 Host::Client | Host::Reader | Host::Member(_) => {}
             },
-            Fault::PowerCut { down } => {
-                self.coverage.count("power cuts");
-                for id in self.data_nodes().iter().copied() {
-                    let down = self.rng.duration(Duration::from_millis(50), down);
-                    self.node_mut(id).torn = false;
-                    // The supervisors die too, so there are no exit notices.
-                    self.crash(id, false, down);
-                    let node = self.node_mut(id);
-                    node.boots += 1;
-                    // After a reboot, a torn write is indistinguishable from a flushed write that was lost (B2).
-                    if node.torn {
-                        node.suspect = true;
-                        self.coverage.count("logs torn by a power loss");
-                    }
-                }
-            }
+            Fault::PowerCut { down } => self.cut_power(down),
             Fault::Terminate { target, down } => self.on_node(target, |world, id| world.node_stop(id, down)),
             Fault::Pause { target, duration, mid_iteration: true } => {
                 self.on_node(target, |world, id| world.node_mut(id).pause_in_iteration = Some(duration));
@@ -95,49 +80,20 @@ impl World {
                 let (from, to) = (self.resolve_target(from), self.resolve_target(to));
                 self.cut(from, to, duration);
             }
-            Fault::CutObservers { target, duration } => {
-                let host = self.resolve_target(target);
-                for observer in OBSERVERS.map(observer_host) {
-                    self.cut(host, observer, duration);
-                    self.cut(observer, host, duration);
-                }
-            }
+            Fault::CutObservers { target, duration } => self.cut_from_observers(target, duration),
             Fault::Isolate { target, duration } => self.isolate(target, duration),
             Fault::OneWay { target, inbound, peers_only } => self.one_way(target, inbound, peers_only),
             Fault::SlowLinks { target, impairment } => self.impair(target, impairment),
-            Fault::FlushError { target } => self.on_node(target, |world, id| {
-                // Two suspect logs could need an operator (B2), which these runs do not have.
-                if !world.nodes.values().any(|node| node.suspect || node.disk.fail_next) {
-                    world.node_mut(id).disk.fail_next = true;
-                }
-            }),
-            Fault::SlowDisk { target, extra, duration } => self.on_node(target, |world, id| {
-                world.node_mut(id).disk.extra_latency = extra;
-                world.coverage.count("effective faults");
-                world.after(duration, Event::EndSlow(id));
-            }),
+            Fault::FlushError { target } => self.on_node(target, Self::fail_next_flush),
+            Fault::SlowDisk { target, extra, duration } => {
+                self.on_node(target, |world, id| world.slow_disk(id, extra, duration))
+            }
             Fault::Stall { target, duration } => {
                 self.on_node(target, |world, id| world.node_mut(id).disk.hang = duration)
             }
-            Fault::ObserverDataLoss { target, down, entries } => {
-                let host = self.resolve_target(target);
-                // A second observer with data loss could need an operator (M5), which these runs do not have.
-                let others = self.observers.values().filter(|other| other.id != id_of(host));
-                if others.clone().all(|other| other.is_trusted() && other.rejoined) {
-                    let what = if entries.is_some() { "observers' tails lost" } else { "observers' disks wiped" };
-                    self.coverage.count(what);
-                    self.observer_crash(id_of(host));
-                    self.observer_mut(id_of(host)).lose_data(entries);
-                    self.observer_mut(id_of(host)).rejoined = false;
-                    self.after(down, Event::Start(host));
-                }
-            }
+            Fault::ObserverDataLoss { target, down, entries } => self.lose_observer_data(target, down, entries),
             Fault::FillDisk { target, full, duration } => {
-                let host = self.resolve_target(target);
-                self.coverage.count("disks filled");
-                self.coverage.count("effective faults");
-                self.set_free_space(host, if full { FreeSpace::FULL } else { FreeSpace::LOW });
-                self.after(duration, Event::FreeDisk(host));
+                self.fill_disk(target, if full { FreeSpace::FULL } else { FreeSpace::LOW }, duration)
             }
             Fault::LoseTail { target, down, entries } => self.on_node(target, |world, id| {
                 world.exit(id, true, down);
@@ -154,42 +110,13 @@ impl World {
             Fault::AcceptTime => self.accept_time(),
             Fault::Suspend { duration } => self.suspend_all(duration),
             Fault::ForgedNotice { target } => self.on_node(target, Self::forged_notice),
-            Fault::Handoff { to } => {
-                self.coverage.count("handoffs requested");
-                // A leader change counts as a fault.
-                self.coverage.count("effective faults");
-                let partition = PartitionNo(0);
-                self.send_admin_request(&AdminRequest::Handoff {
-                    topic: TOPIC.into(),
-                    partition,
-                    to: to.to_string(),
-                    pin: false,
-                });
-            }
+            Fault::Handoff { to } => self.request_handoff(to.to_string()),
             Fault::Drain { target, drain: draining } => self.on_node(target, |world, id| {
                 world.coverage.count("drains");
                 world.send_admin_request(&AdminRequest::Drain { node: id.0.to_string(), draining });
             }),
-            Fault::Wipe { target, down } => self.on_node(target, |world, id| {
-                // A second lost or suspect disk would leave no majority and need an operator (B2).
-                let unhealthy = |node: &DataNode| node.suspect || node.disk.fail_next || node.lost;
-                if !world.has_lost_members() && !world.nodes.values().any(unhealthy) {
-                    world.exit(id, true, down);
-                    world.wipe(id);
-                }
-            }),
-            Fault::Replace { target } => self.on_node(target, |world, id| {
-                world.coverage.count("replacements requested");
-                // A replica replacement counts as a fault.
-                world.coverage.count("effective faults");
-                let (topic, partition, node) = (TOPIC.to_owned(), PartitionNo(0), id.0.to_string());
-                world.send_admin_request(&AdminRequest::ReplaceReplica {
-                    topic,
-                    partition,
-                    from: node.clone(),
-                    to: node,
-                });
-            }),
+            Fault::Wipe { target, down } => self.on_node(target, |world, id| world.replace_disk(id, down)),
+            Fault::Replace { target } => self.on_node(target, Self::request_replacement),
             Fault::Move { from, to } => {
                 if let (Host::Node(from), Host::Node(to)) = (self.resolve_target(from), self.resolve_target(to)) {
                     self.request_move(NodeId(from), NodeId(to));
@@ -232,6 +159,93 @@ impl World {
             }
             Host::Client | Host::Reader | Host::Member(_) => {}
         }
+    }
+
+    fn cut_power(&mut self, down: Duration) {
+        self.coverage.count("power cuts");
+        for id in self.data_nodes().iter().copied() {
+            let down = self.rng.duration(Duration::from_millis(50), down);
+            self.node_mut(id).torn = false;
+            // The supervisors die too, so there are no exit notices.
+            self.crash(id, false, down);
+            let node = self.node_mut(id);
+            node.boots += 1;
+            // After a reboot, a torn write is indistinguishable from a flushed write that was lost (B2).
+            if node.torn {
+                node.suspect = true;
+                self.coverage.count("logs torn by a power loss");
+            }
+        }
+    }
+
+    fn cut_from_observers(&mut self, target: Target, duration: Option<Duration>) {
+        let host = self.resolve_target(target);
+        for observer in OBSERVERS.map(observer_host) {
+            self.cut(host, observer, duration);
+            self.cut(observer, host, duration);
+        }
+    }
+
+    fn fail_next_flush(&mut self, id: NodeId) {
+        // Two suspect logs could need an operator (B2), which these runs do not have.
+        if !self.nodes.values().any(|node| node.suspect || node.disk.fail_next) {
+            self.node_mut(id).disk.fail_next = true;
+        }
+    }
+
+    fn slow_disk(&mut self, id: NodeId, extra: Duration, duration: Duration) {
+        self.node_mut(id).disk.extra_latency = extra;
+        self.coverage.count("effective faults");
+        self.after(duration, Event::EndSlow(id));
+    }
+
+    fn lose_observer_data(&mut self, target: Target, down: Duration, entries: Option<u64>) {
+        let host = self.resolve_target(target);
+        // A second observer with data loss could need an operator (M5), which these runs do not have.
+        let others = self.observers.values().filter(|other| other.id != id_of(host));
+        if others.clone().all(|other| other.is_trusted() && other.rejoined) {
+            let what = if entries.is_some() { "observers' tails lost" } else { "observers' disks wiped" };
+            self.coverage.count(what);
+            self.observer_crash(id_of(host));
+            self.observer_mut(id_of(host)).lose_data(entries);
+            self.observer_mut(id_of(host)).rejoined = false;
+            self.after(down, Event::Start(host));
+        }
+    }
+
+    fn fill_disk(&mut self, target: Target, free: FreeSpace, duration: Duration) {
+        let host = self.resolve_target(target);
+        self.coverage.count("disks filled");
+        self.coverage.count("effective faults");
+        self.set_free_space(host, free);
+        self.after(duration, Event::FreeDisk(host));
+    }
+
+    fn request_handoff(&mut self, to: String) {
+        self.coverage.count("handoffs requested");
+        // A leader change counts as a fault.
+        self.coverage.count("effective faults");
+        let partition = PartitionNo(0);
+        self.send_admin_request(&AdminRequest::Handoff { topic: TOPIC.into(), partition, to, pin: false });
+    }
+
+    fn replace_disk(&mut self, id: NodeId, down: Duration) {
+        // A second lost or suspect disk would leave no majority and need an operator (B2).
+        let unhealthy = |node: &DataNode| node.suspect || node.disk.fail_next || node.lost;
+        if !self.has_lost_members() && !self.nodes.values().any(unhealthy) {
+            self.exit(id, true, down);
+            self.wipe(id);
+        }
+    }
+
+    fn request_replacement(&mut self, id: NodeId) {
+        self.coverage.count("replacements requested");
+        // A replica replacement counts as a fault.
+        self.coverage.count("effective faults");
+        let topic = TOPIC.to_owned();
+        let partition = PartitionNo(0);
+        let node = id.0.to_string();
+        self.send_admin_request(&AdminRequest::ReplaceReplica { topic, partition, from: node.clone(), to: node });
     }
 
     fn on_node(&mut self, target: Target, act: impl FnOnce(&mut Self, NodeId)) {

@@ -8,4 +8,4 @@ mod retention;
 mod tiering;
 mod wal;
 
-pub(crate) use tiering::JobInFlight;
+pub(crate) use super::payload::JobInFlight;

@@ -15,23 +15,11 @@ use quorate_proto::tiering::{JobId, ObjectName};
 use crate::checker::durability::tiered_records;
 use crate::model::object_store::{Folder, Object, StoreFault};
 use crate::model::storage::Upload;
+use crate::world::payload::JobInFlight;
 use crate::world::{Event, World};
 
 /// A new leader has written its manifest and swept the folder within this time.
 const TAKEOVER_TIME: Duration = Duration::from_secs(1);
-
-/// A job that has not had its effect yet.
-#[derive(Debug)]
-pub(crate) struct JobInFlight {
-    process: (NodeId, Incarnation),
-    group: RaftGroupId,
-    id: JobId,
-    job: TieringJob,
-    /// For an upload: what it read from the leader's segments when it started.
-    upload: Option<Upload>,
-    /// The leader gets a failure instead of the result.
-    fails: bool,
-}
 
 impl World {
     /// Returns true if the run's topic is recovered from the bucket.

@@ -14,13 +14,13 @@ use quorate_proto::entry::{BatchMeta, KeyToResolve};
 use quorate_proto::hash::key_hash;
 use quorate_proto::ids::{NodeId, RaftGroupId, Ticket};
 use quorate_proto::refusal::Refusal;
-use quorate_proto::time::LogTime;
 
 use crate::checker::delivery::key_outcomes::ReportedOutcome;
 use crate::checker::liveness::availability;
 use crate::model::client::{record_key, SentRecord};
 use crate::model::network::Host;
 use crate::time::Instant;
+use crate::world::payload::KeyRequest;
 use crate::world::{Event, Message, World};
 
 /// Maximum pause between two requests: during faults, and after recovery.
@@ -36,19 +36,6 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 const RESOLVE_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of abandoned records resolved per round.
 const RESOLVE_BATCH: usize = 1_024;
-
-/// A lookup or resolve request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KeyRequest {
-    group: RaftGroupId,
-    /// The value, which identifies the record.
-    value: Bytes,
-    key: Bytes,
-    /// Creation time of the key.
-    key_created_at: LogTime,
-    /// Resolve the key instead of only looking it up.
-    resolve: bool,
-}
 
 /// Key requests in flight.
 #[derive(Debug, Default)]

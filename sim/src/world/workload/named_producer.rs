@@ -17,6 +17,7 @@ use crate::checker::delivery::resume_gaps;
 use crate::checker::Violation;
 use crate::model::network::Host;
 use crate::plan::Mode;
+use crate::world::payload::TakeoverCall;
 use crate::world::{publish_event, Event, Message, PublishMessage, World};
 
 /// Name of its producer.
@@ -27,13 +28,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 const RESTART_DELAY: Duration = Duration::from_millis(20);
 /// Maximum time that the requests of a dead process remain in flight.
 const MAX_ORPHAN_DELAY: Duration = Duration::from_millis(3_000);
-
-/// A takeover request to a partition's leader.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct TakeoverCall {
-    group: RaftGroupId,
-    request: TakeoverRequest,
-}
 
 /// Startup state of the application.
 #[derive(Debug, Default)]

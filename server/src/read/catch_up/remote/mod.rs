@@ -27,8 +27,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::threads::{IDLE_TIMEOUT, SWEEP_INTERVAL};
 use super::{BatchRead, CatchUpReader};
+use crate::object_store::ObjectStore;
 use crate::storage::{Block, BlockId, ObjectRange, BLOCK_BYTES};
-use crate::tiering::ObjectStore;
 use objects::{MetadataCache, Objects, SharedRead};
 use windows::{Cache, ReaderId, Windows};
 

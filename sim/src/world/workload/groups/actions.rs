@@ -10,11 +10,11 @@ use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::v1;
 
-use super::ConsumerEvent;
 use crate::checker::groups::Cursor;
 use crate::model::network::Host;
 use crate::plan::{Exit, GroupAction, GroupOperation, Target};
 use crate::time::Instant;
+use crate::world::payload::ConsumerEvent;
 use crate::world::{Event, World, TOPIC};
 
 /// A member must keep its session through a pause or a cut that is shorter than this.

@@ -9,7 +9,7 @@ use quorate_client::core::group::{Delivery, GroupCore};
 use quorate_proto::refusal::{Reason, Refusal};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::member::Member;
+use super::Member;
 use crate::checker::groups::delivery;
 use crate::checker::Violation;
 use crate::model::client::record_key;

@@ -8,17 +8,17 @@ use quorate_client::core::group::{Request, RequestId, Response};
 use quorate_client::core::leader_tracker::RetryClass;
 use quorate_client::core::start_at::StartAt;
 use quorate_node_core::node::{NodeEvent, OffsetsCall, OffsetsReport, OffsetsRequest, OffsetsResponse};
-use quorate_proto::ids::{GroupEpoch, MemberId, NodeId, Offset, RaftGroupId, Ticket};
+use quorate_proto::ids::{GroupEpoch, NodeId, Offset, RaftGroupId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 
-use super::member::{Claim, Input, Member};
-use super::ConsumerEvent;
+use super::{Claim, Input, Member};
 use crate::checker::groups::Cursor;
 use crate::model::client::record_key;
 use crate::model::network::Host;
 use crate::model::storage::view;
 use crate::time::Instant;
+use crate::world::payload::{Call, Caller, ConsumerEvent};
 use crate::world::{Event, World};
 
 /// A request is repeated after this time without a response.
@@ -29,23 +29,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(40);
 const LATE_COPIES: (u64, Duration) = (30, Duration::from_secs(4));
 /// The traffic class of requests and responses.
 const TRAFFIC_CLASS: u8 = 4;
-
-/// Identifies one attempt of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Caller {
-    host: u64,
-    member: MemberId,
-    request: RequestId,
-    attempt: u32,
-}
-
-/// A request in flight to a node.
-#[derive(Clone, Debug)]
-pub(crate) struct Call {
-    caller: Caller,
-    cursor: Cursor,
-    request: Request,
-}
 
 /// A member's unanswered requests, each with its latest attempt and the time of the next one.
 #[derive(Debug, Default)]

@@ -8,24 +8,16 @@ use quorate_proto::ids::{GroupEpoch, NodeId, PartitionNo, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::{self, join_response::Kind};
 
-use super::member::{Input, Member};
+use super::{Input, Member};
 use crate::model::network::Host;
 use crate::model::stream::{Stream, KEEP_ALIVE};
 use crate::plan::Exit;
 use crate::world::observer::host as observer_host;
+use crate::world::payload::JoinMessage;
 use crate::world::{Event, Message, World};
 
 /// The time until a connection attempt to an observer that is down is refused.
 const REFUSAL_DELAY: Duration = Duration::from_millis(1);
-
-/// A message on a `Join` stream. Only `Response` goes from the observer to the member.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum JoinMessage {
-    Open,
-    Heartbeat(Box<v1::MemberHeartbeat>),
-    Close,
-    Response(Box<v1::JoinResponse>),
-}
 
 impl World {
     pub(super) fn open_join_stream(&mut self, member: &mut Member, stream: StreamId, observer: NodeId) {

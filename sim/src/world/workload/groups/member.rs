@@ -4,23 +4,20 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_client::core::group::{Effect, GroupConfig, GroupCore, GroupEvent, Response, StreamId};
-use quorate_client::core::routes::TopicRoutes;
+use quorate_client::core::group::{Effect, GroupConfig, GroupCore, GroupEvent};
 use quorate_client::core::start_at::StartAt;
 use quorate_proto::groups::GroupName;
-use quorate_proto::ids::{ClusterId, GroupEpoch, MemberId, NodeId, PartitionNo};
-use quorate_proto::refusal::Refusal;
+use quorate_proto::ids::{ClusterId, MemberId, NodeId};
 use quorate_proto::time::BootTime;
-use quorate_proto::v1;
 
 use super::application::{Application, MAX_DELIVERIES};
-use super::calls::{Caller, Calls};
-use super::ConsumerEvent;
-use crate::checker::groups::Cursor;
+use super::calls::Calls;
+use super::{Input, Member};
 use crate::hosts::CONSUMER_GROUPS;
 use crate::plan::Exit;
 use crate::time::{HostClock, Instant};
-use crate::world::{Event, World, OBSERVERS};
+use crate::world::payload::ConsumerEvent;
+use crate::world::{Event, World};
 
 /// The shortest time from a member's end to the start of the next one.
 const RESTART_DELAY: Duration = Duration::from_millis(50);
@@ -42,61 +39,6 @@ pub(super) struct MemberHost {
 impl MemberHost {
     pub fn new(group: GroupName, clock: HostClock) -> Self {
         Self { group, clock, process: None, down_until: Instant::default(), absent_until: Instant::default() }
-    }
-}
-
-/// A message that a member has received.
-#[derive(Debug)]
-pub(super) enum Input {
-    Stream(StreamId, Result<v1::MemberAssignment, Refusal>),
-    Response(Caller, Result<Response, Refusal>),
-}
-
-/// A member's latest claim of a partition.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Claim {
-    pub epoch: GroupEpoch,
-    /// The group has an offset, as far as the member knows.
-    pub has_offset: bool,
-    /// The number of committed seeks.
-    pub seeks: u64,
-}
-
-/// A running member.
-#[derive(Debug)]
-pub(super) struct Member {
-    pub host: u64,
-    pub id: MemberId,
-    pub group: GroupName,
-    pub topic: Arc<TopicRoutes>,
-    is_kafka_coordinator: bool,
-    pub core: GroupCore,
-    pub application: Application,
-    pub calls: Calls,
-    /// The simulator's ID of each open `Join` stream.
-    pub streams: BTreeMap<StreamId, u64>,
-    pub claims: BTreeMap<PartitionNo, Claim>,
-    pub paused_until: Instant,
-    /// Set when the process must end.
-    pub exit: Option<Exit>,
-    mailbox: VecDeque<Input>,
-    observer_leader: Option<NodeId>,
-    wake_at: Instant,
-}
-
-impl Member {
-    pub fn cursor(&self, partition: PartitionNo) -> Cursor {
-        Cursor { partition: self.topic.partitions[&partition].group, group: self.group.clone() }
-    }
-
-    pub fn claim(&mut self, partition: PartitionNo) -> &mut Claim {
-        self.claims.entry(partition).or_default()
-    }
-
-    fn set_observer_leader(&mut self, leader: Option<NodeId>) {
-        self.observer_leader = leader;
-        let address = |id: NodeId| id.0.to_string();
-        self.core.on_observers(&leader.map(address).unwrap_or_default(), &OBSERVERS.map(address));
     }
 }
 

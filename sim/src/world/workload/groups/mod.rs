@@ -11,36 +11,31 @@ mod checks;
 mod join_streams;
 mod member;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use quorate_client::core::group::Response;
-use quorate_proto::ids::{LogIndex, NodeId, Offset, RaftGroupId};
+use quorate_proto::ids::{GroupEpoch, LogIndex, MemberId, NodeId, Offset, PartitionNo, RaftGroupId};
+
+pub(crate) use crate::world::payload::JoinMessage;
+
+use std::sync::Arc;
+
+use quorate_client::core::group::{GroupCore, Response, StreamId};
+use quorate_client::core::routes::TopicRoutes;
+use quorate_proto::groups::GroupName;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1;
 
-pub(crate) use join_streams::JoinMessage;
-
-use self::calls::{Call, Caller, NodeCalls};
+use self::calls::NodeCalls;
 use self::member::MemberHost;
+use crate::checker::groups::Cursor;
 use crate::hosts::MEMBER_HOSTS;
-use crate::plan::GroupAction;
-use crate::time::HostClock;
-use crate::world::{Event, World};
-
-/// A scheduled event of this workload. Members are identified by the number of their host.
-#[derive(Debug)]
-pub(crate) enum ConsumerEvent {
-    Start(u64),
-    Wake(u64),
-    Action(GroupAction),
-    /// A request arrives at a data node.
-    Request(NodeId, Box<Call>),
-    /// A response arrives at a member.
-    Response(Caller, Box<Result<Response, Refusal>>),
-    /// The operator executes a reset that has been previewed.
-    ExecuteReset(Box<v1::ResetGroupRequest>),
-}
+use crate::plan::Exit;
+use crate::time::{HostClock, Instant};
+use crate::world::payload::{Caller, ConsumerEvent};
+use crate::world::{Event, World, OBSERVERS};
+use application::Application;
+use calls::Calls;
 
 /// The state of the workload. It is empty in a run without consumers.
 #[derive(Debug, Default)]
@@ -81,5 +76,60 @@ impl World {
             ConsumerEvent::Response(caller, response) => self.on_call_response(caller, *response),
             ConsumerEvent::ExecuteReset(request) => self.execute_reset(*request),
         }
+    }
+}
+
+/// A message that a member has received.
+#[derive(Debug)]
+enum Input {
+    Stream(StreamId, Result<v1::MemberAssignment, Refusal>),
+    Response(Caller, Result<Response, Refusal>),
+}
+
+/// A member's latest claim of a partition.
+#[derive(Clone, Copy, Debug, Default)]
+struct Claim {
+    pub epoch: GroupEpoch,
+    /// The group has an offset, as far as the member knows.
+    pub has_offset: bool,
+    /// The number of committed seeks.
+    pub seeks: u64,
+}
+
+/// A running member.
+#[derive(Debug)]
+struct Member {
+    pub host: u64,
+    pub id: MemberId,
+    pub group: GroupName,
+    pub topic: Arc<TopicRoutes>,
+    is_kafka_coordinator: bool,
+    pub core: GroupCore,
+    pub application: Application,
+    pub calls: Calls,
+    /// The simulator's ID of each open `Join` stream.
+    pub streams: BTreeMap<StreamId, u64>,
+    pub claims: BTreeMap<PartitionNo, Claim>,
+    pub paused_until: Instant,
+    /// Set when the process must end.
+    pub exit: Option<Exit>,
+    mailbox: VecDeque<Input>,
+    observer_leader: Option<NodeId>,
+    wake_at: Instant,
+}
+
+impl Member {
+    pub fn cursor(&self, partition: PartitionNo) -> Cursor {
+        Cursor { partition: self.topic.partitions[&partition].group, group: self.group.clone() }
+    }
+
+    pub fn claim(&mut self, partition: PartitionNo) -> &mut Claim {
+        self.claims.entry(partition).or_default()
+    }
+
+    fn set_observer_leader(&mut self, leader: Option<NodeId>) {
+        self.observer_leader = leader;
+        let address = |id: NodeId| id.0.to_string();
+        self.core.on_observers(&leader.map(address).unwrap_or_default(), &OBSERVERS.map(address));
     }
 }

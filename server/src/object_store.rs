@@ -31,7 +31,7 @@ impl ObjectStore {
         store
     }
 
-    pub(super) fn cluster(&self) -> Result<&(Bucket, Handle), BucketError> {
+    pub(crate) fn cluster(&self) -> Result<&(Bucket, Handle), BucketError> {
         self.0.as_ref().map_err(Clone::clone)
     }
 
@@ -45,7 +45,7 @@ impl ObjectStore {
     }
 }
 
-pub(super) fn raise_outage_alarm(error: &str) {
+pub(crate) fn raise_outage_alarm(error: &str) {
     tracing::error!(runbook = %Runbook::ObjectStoreUnavailable, error, "ALARM: the object store cannot be used; records stay on the local disks");
 }
 

@@ -12,13 +12,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_client::admin::{NodeDescription, NodeRole, PartitionDescription};
-use quorate_client::{Client, StartAt};
-use quorate_proto::v1::{self, VerifyRequest};
+use quorate_client::{Client, Refusal, StartAt};
+use quorate_proto::v1;
+use quorate_proto::v1::VerifyRequest;
 
 pub use compare::{compare, last_common, Difference, Digests};
 pub use scan::ReplicaScan;
-
-use crate::Error;
 
 /// The first scan asks each replica for about this many digests.
 const INITIAL_RANGES: u64 = 2_048;
@@ -28,6 +27,28 @@ const MAX_REFINED: usize = 8;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a follower may take to apply the leader's records.
 const CATCH_UP_WAIT_MS: u32 = 10_000;
+
+/// Why a verification could not be completed.
+#[derive(Debug, thiserror::Error)]
+pub enum VerifyError {
+    /// The cluster refused a call.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// A replica's answer is missing or unusable.
+    #[error("{nodes}: {problem}")]
+    Replica {
+        /// The names of the nodes concerned.
+        nodes: String,
+        /// What is wrong.
+        problem: String,
+    },
+}
+
+impl VerifyError {
+    fn replica(nodes: impl ToString, problem: impl ToString) -> Self {
+        Self::Replica { nodes: nodes.to_string(), problem: problem.to_string() }
+    }
+}
 
 /// The result of one replica.
 #[derive(Debug)]
@@ -104,8 +125,8 @@ pub async fn verify(
     partition: &PartitionDescription,
     bytes_per_second: u64,
     progress: &ScanProgress,
-) -> Result<Comparison, Error> {
-    let nodes = client.admin().list_nodes().await.map_err(|refusal| Error::new(refusal.to_string()))?.nodes;
+) -> Result<Comparison, VerifyError> {
+    let nodes = client.admin().list_nodes().await?.nodes;
     let (from, to) = range(client, partition).await;
     let every = (to.saturating_sub(from) / INITIAL_RANGES).max(1);
     let request = VerifyRequest { digest_interval: every, bytes_per_second, ..request(partition, from, to) };
@@ -139,7 +160,7 @@ pub async fn verify_remote(
     partition: &PartitionDescription,
     bytes_per_second: u64,
     progress: &ScanProgress,
-) -> Result<Comparison, Error> {
+) -> Result<Comparison, VerifyError> {
     let nodes = client.admin().list_nodes().await?.nodes;
     // The leader may have changed while earlier partitions were verified.
     let mut partition = client.admin().describe_partition(&partition.topic, partition.partition).await?;
@@ -168,7 +189,7 @@ pub async fn verify_remote(
 ///
 /// # Errors
 /// A replica did not answer, found damage, or has a different digest.
-pub async fn compare_newest(client: &Client, partition: &PartitionDescription, end: u64) -> Result<u64, Error> {
+pub async fn compare_newest(client: &Client, partition: &PartitionDescription, end: u64) -> Result<u64, VerifyError> {
     let start = client.list_offset(&partition.topic, partition.partition, StartAt::Earliest).await?;
     if start.get() >= end {
         return Ok(0);
@@ -179,20 +200,20 @@ pub async fn compare_newest(client: &Client, partition: &PartitionDescription, e
     agreement(&results, end)
 }
 
-fn agreement(results: &[ReplicaResult], end: u64) -> Result<u64, Error> {
+fn agreement(results: &[ReplicaResult], end: u64) -> Result<u64, VerifyError> {
     let mut bytes = 0;
     for ReplicaResult { node, scan, .. } in results {
-        let scan = scan.as_ref().map_err(|error| Error::new(format!("{node}: {error}")))?;
+        let scan = scan.as_ref().map_err(|error| VerifyError::replica(node, error))?;
         if let Some(fault) = scan.faults.first() {
-            return Err(Error::new(format!("{node}: {}", fault.message)));
+            return Err(VerifyError::replica(node, &fault.message));
         }
         if !scan.digests.contains_key(&end) {
-            return Err(Error::new(format!("{node} has no digest at offset {end}")));
+            return Err(VerifyError::replica(node, format!("no digest at offset {end}")));
         }
         bytes += scan.read;
     }
     match compare(0, &digests(results)).first() {
-        Some(difference) => Err(Error::new(format!("{}: {}", difference.nodes.join(", "), difference.what))),
+        Some(difference) => Err(VerifyError::replica(difference.nodes.join(", "), &difference.what)),
         None => Ok(bytes),
     }
 }

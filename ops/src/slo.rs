@@ -16,7 +16,7 @@ use quorate_client::admin::FailoverCause;
 use quorate_proto::v1::{Failover, ListFailoversResponse, OldProcess};
 use serde::Serialize;
 
-use crate::measure::{ms, Percentiles};
+use crate::percentiles::{ms, Percentiles};
 
 /// No rate per day is extrapolated from a shorter window.
 const MIN_RATE_WINDOW: Duration = Duration::from_secs(3_600);

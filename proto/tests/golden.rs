@@ -15,8 +15,8 @@ use quorate_proto::time::LogTime;
 
 const TIME: LogTime = LogTime(1_700_000_000_000_000);
 
-fn released(name: &str) -> Bytes {
-    let text = include_str!("released_v1.txt");
+fn sample(name: &str) -> Bytes {
+    let text = include_str!("golden_v1.txt");
     let line = text.lines().find_map(|line| line.strip_prefix(&format!("{name} "))).expect("every name has a line");
     (0..line.len() / 2).map(|i| u8::from_str_radix(&line[2 * i..2 * i + 2], 16).unwrap()).collect::<Vec<_>>().into()
 }
@@ -24,7 +24,7 @@ fn released(name: &str) -> Bytes {
 #[track_caller]
 fn same(name: &str, written: &[u8]) {
     let hex: String = written.iter().map(|byte| format!("{byte:02x}")).collect();
-    assert!(released(name) == written, "{name} is written differently now:\n{name} {hex}");
+    assert!(sample(name) == written, "{name} is written differently now:\n{name} {hex}");
 }
 
 fn batch() -> Bytes {
@@ -43,7 +43,7 @@ fn batch() -> Bytes {
 }
 
 #[test]
-fn entries_are_as_released() {
+fn entries_match_their_samples() {
     let meta = BatchMeta {
         principal: Bytes::from_static(b"anonymous@127.0.0.1"),
         client_id: Bytes::from_static(b"gw-3"),
@@ -60,13 +60,13 @@ fn entries_are_as_released() {
     same("trim", &EntryBuilder::trim(Offset(77), TIME));
     let asked = KeyToResolve { key: key_hash(b"k"), created_at: TIME };
     same("resolve", &EntryBuilder::resolve(&[(meta.clone(), asked)], TIME));
-    let read = EntryView::parse(released("entry")).unwrap();
+    let read = EntryView::parse(sample("entry")).unwrap();
     assert_eq!(read.time(), time);
     assert_eq!(read.batches().next().map(|part| (part.meta, part.batch)), Some((meta, batch())));
 }
 
 #[test]
-fn stored_batches_are_as_released() {
+fn stored_batches_match_their_samples() {
     let mut suppressed = Suppressed::default();
     suppressed.mark(0);
     let body = batch();
@@ -80,7 +80,7 @@ fn stored_batches_are_as_released() {
     };
     let origin = Origin { principal: b"anonymous@127.0.0.1", client_id: b"gw-3", received: TIME, leader: NodeId(2) };
     same("stored", &[prefix.encode(&suppressed, &origin), body].concat());
-    let (read, rest) = StoredBatchView::parse(&released("stored")).unwrap();
+    let (read, rest) = StoredBatchView::parse(&sample("stored")).unwrap();
     assert!(rest.is_empty());
     assert_eq!(read.origin(), origin);
     let records: Vec<_> = read.records().unwrap().map(Result::unwrap).collect();
@@ -89,13 +89,13 @@ fn stored_batches_are_as_released() {
 }
 
 #[test]
-fn key_runs_and_file_headers_are_as_released() {
+fn key_runs_and_file_headers_match_their_samples() {
     let item = KeyItem { key: key_hash(b"k"), payload: payload_hash(Some(b"AAPL"), b"buy 100"), offset: Offset(8) };
     same("keys", &key_run::encode(LogIndex(12), TIME, &[item]));
-    assert_eq!(KeyRun::parse(&released("keys")).unwrap().0.items().next(), Some(item));
+    assert_eq!(KeyRun::parse(&sample("keys")).unwrap().0.items().next(), Some(item));
     for kind in FileKind::ALL {
         let name = format!("{kind:?}");
         same(&name, &FileHeader::current(kind).encode());
-        assert!(FileHeader::parse(kind, &released(&name)).is_ok());
+        assert!(FileHeader::parse(kind, &sample(&name)).is_ok());
     }
 }

@@ -5,10 +5,8 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use quorate_client::{Profile, SecurityConfig};
+use quorate_client::{Profile, ProfileError, SecurityConfig};
 use rustix::fs::{flock, FlockOperation};
-
-use crate::Error;
 
 /// The number of observers in a development cluster, and its default number of data nodes.
 pub const NODES: u64 = 3;
@@ -31,7 +29,7 @@ pub enum Hosts {
     /// All on the loopback address.
     #[default]
     Loopback,
-    /// Each data node in its own network namespace ([`crate::cluster::network`]), and all other processes in one more.
+    /// Each data node in its own network namespace, and all other processes in one more.
     Namespaces,
 }
 
@@ -44,7 +42,9 @@ pub fn data_address(node: u64) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, host_number(node))
 }
 
-pub(crate) fn host_number(node: u64) -> u8 {
+/// The last byte of a data node's address in its network namespace.
+#[must_use]
+pub fn host_number(node: u64) -> u8 {
     u8::try_from(10 + node).expect("node IDs are small")
 }
 
@@ -268,12 +268,11 @@ impl FileLayout {
     ///
     /// # Errors
     /// The profile or its certificate cannot be read.
-    pub fn admin_security(&self) -> Result<SecurityConfig, Error> {
+    pub fn admin_security(&self) -> Result<SecurityConfig, ProfileError> {
         if !self.is_secure() {
             return Ok(SecurityConfig::default());
         }
-        let security = Profile::read(&self.admin_profile()).and_then(|profile| profile.security());
-        security.map_err(|error| Error::new(error.to_string()))
+        Profile::read(&self.admin_profile()).and_then(|profile| profile.security())
     }
 
     /// A process's configuration file. `name` is `node-1` or `observer-2`, for example.
