@@ -18,7 +18,6 @@
 //! What this documentation shows follows semantic versioning. Items that it hides are for Quorate's own tools and
 //! tests, and may change in any release.
 
-/// Unstable: the sans-IO state machines, which Quorate's simulator drives.
 #[doc(hidden)]
 pub mod core;
 #[cfg(feature = "net")]

@@ -1,5 +1,5 @@
 //! The sans-IO part of the client: no sockets, clock or tasks. It takes `(now, event)` and returns effects, so the
-//! simulator runs the same code as applications.
+//! simulator runs the same code as applications. It is unstable, except for the types that the crate root re-exports.
 //!
 //! - [`producer`]: the producer state machine, with its [`config`], [`effect`]s and [`error`]s.
 //! - [`group`]: the state machine of a member of a consumer group.
