@@ -108,8 +108,10 @@ impl PartitionFolder {
     /// Reads and verifies a manifest.
     pub async fn read_manifest(&self, name: ObjectName) -> Result<Manifest, BucketError> {
         Some(self.read(name).await?)
-            .filter(|manifest: &Manifest| manifest.is_complete() && manifest.end <= RECOVERED_END_MAX)
-            .ok_or_else(|| self.corrupt(name, "its offsets have gaps, or are too large"))
+            .filter(|manifest: &Manifest| {
+                manifest.is_complete() && manifest.end.max(manifest.high_watermark) <= RECOVERED_END_MAX
+            })
+            .ok_or_else(|| self.corrupt(name, "its offsets are not all covered, or are too large"))
     }
 
     /// The manifest with the highest ID, if there is one. A deposed leader's late manifest has a lower one.

@@ -8,7 +8,8 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{stream, StreamExt, TryStreamExt};
-use quorate_proto::ids::{ClusterId, PartitionNo, Term, TopicId};
+use quorate_proto::groups::OffsetSet;
+use quorate_proto::ids::{ClusterId, Offset, PartitionNo, Term, TopicId};
 use quorate_proto::internal::{Extent, Manifest};
 use quorate_proto::tiering::{JobId, ObjectName};
 
@@ -100,8 +101,7 @@ impl StoredTopic {
         let read = |number| async move {
             let (folder, range) = (self.partition(bucket, number), only.get(&number));
             if let Some(&Range { end, .. }) = range.filter(|range| range.is_empty()) {
-                let empty = Manifest { extents: Vec::new(), groups: Vec::new(), ..any.clone() };
-                return Ok(Manifest { partition: number, low_watermark: end, end, high_watermark: end, ..empty });
+                return Ok(empty_manifest(any, number, end));
             }
             let manifests = bucket.url_of(&format!("{}/{}/{number}/manifests", self.cluster, self.id));
             let missing = || BucketError::Missing(manifests.clone());
@@ -120,6 +120,16 @@ impl StoredTopic {
         };
         stream::iter(0..any.partition_count).map(read).buffered(CONCURRENCY).try_collect().await
     }
+}
+
+/// The manifest of a partition that starts empty at `end`. `other` is that of another partition of the topic.
+fn empty_manifest(other: &Manifest, partition: u32, end: u64) -> Manifest {
+    // An earlier recovery has moved all partitions up, so this one must skip at least as far as the other has.
+    let high_watermark = other.gaps.last().map_or(end, |gap| gap.end.max(end));
+    let mut gaps = OffsetSet::default();
+    gaps.insert_range(Offset(end)..Offset(high_watermark));
+    let empty = Manifest { extents: Vec::new(), groups: Vec::new(), gaps: gaps.to_wire(), ..other.clone() };
+    Manifest { partition, low_watermark: end, end, high_watermark, ..empty }
 }
 
 /// Keeps the segments whose retained records lie entirely within `range`.

@@ -7,6 +7,7 @@ A failing record therefore holds back its whole partition, not only its key.
     member.run()  # until member.stop()
 """
 import itertools
+import logging
 import os
 import secrets
 import threading
@@ -212,7 +213,8 @@ class Owner(threading.Thread):
         request = log_pb2.FetchRequest(
             partition=self.partition, offset=offset, min_bytes=1, max_wait_ms=500, as_records=True
         )
-        return self.cluster.call(Log, "Fetch", request).records.records
+        response = self.cluster.call(Log, "Fetch", request)
+        return response.records.records, response.next_offset
 
     def consume(self):
         request = offsets_pb2.ClaimRequest(
@@ -225,11 +227,33 @@ class Owner(threading.Thread):
             offset = self.commit(seek=self.claim.low_watermark).offset  # A new group starts at the earliest record.
         while not self.revoked.is_set():  # Step 3.
             for requeued in self.commit().requeued:
-                self.deliver(self.fetch(requeued)[0], self.progress(), requeued_acks=[requeued])
-            for record in self.fetch(offset):
+                self.deliver_requeued(requeued)
+            records, next_offset = self.fetch(offset)
+            for record in records:
+                self.acknowledge_gap(offset, record.offset)
                 offset = record.offset + 1
                 if not any(acked.start <= record.offset < acked.end for acked in progress.acked):
                     self.deliver(record, progress, acks=[dict(start=record.offset, end=offset)])
+            self.acknowledge_gap(offset, next_offset)
+            offset = next_offset
+
+    def acknowledge_gap(self, start, end):
+        """The committed offset would otherwise stop at these offsets, which have no records."""
+        if start < end:
+            self.commit(acks=[dict(start=start, end=end)])
+
+    def deliver_requeued(self, offset):
+        try:
+            records, _ = self.fetch(offset)
+        except Refusal as refusal:
+            if refusal.reason != "OFFSET_OUT_OF_RANGE":
+                raise
+            records = []
+        if records and records[0].offset == offset:
+            self.deliver(records[0], self.progress(), requeued_acks=[offset])
+        else:
+            logging.error("the requeued record %s/%s is no longer in the log", self.grant.partition, offset)
+            self.commit(requeued_acks=[offset])
 
     def deliver(self, record, progress, **ack):
         """Tries a record until it succeeds or is dead-lettered, and then commits `ack`. A revocation interrupts it."""
@@ -264,9 +288,10 @@ class Owner(threading.Thread):
     def publish_dead_letter(self, record, attempts, dead_letter_id):
         """Follows docs/reference/formats.md, "Dead letter", except that it does not truncate a record at a limit."""
         group, topic, number = self.identity.group, self.identity.topic, self.grant.partition
-        topic_id = self.cluster.topic(topic).topic_id.hex()
+        route = self.cluster.topic(topic)
+        topic_id, origin_id = route.topic_id.hex(), route.origin_id.hex()
         letter = log_pb2.Record(value=record.value, headers=record.headers, timestamp_us=record.timestamp_us)
-        letter.idempotency_key = f"dlq/{topic_id}/{number}/{record.offset}/{dead_letter_id:016x}".encode()
+        letter.idempotency_key = f"dlq/{origin_id}/{number}/{record.offset}/{dead_letter_id:016x}".encode()
         if record.HasField("key"):
             letter.key = record.key
         origin = dict(group=group, topic=topic, topic_id=topic_id, partition=number, offset=record.offset)

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
 """Publishes, fetches and consumes in a group with only the .proto files and grpcio, and checks the gRPC services.
 
-usage: run.py [--venv DIR] [--topic TOPIC] [--ca FILE (--cert FILE --key FILE | --user NAME)] OBSERVER...
+usage: run.py [--venv DIR] [--topic TOPIC] [--drain] [--ca FILE (--cert FILE --key FILE | --user NAME)] OBSERVER...
 
 Creates a virtual environment (in DIR if given, else temporary), installs grpcio, its tools, its reflection and
 health clients and protobuf from PyPI, generates the stubs from ../../proto/proto, and runs roundtrip.py,
 services.py and group_check.py against a cluster that is already running. With --ca it runs only roundtrip.py, over
-TLS. The password of --user is in QUORATE_PASSWORD.
+TLS. The password of --user is in QUORATE_PASSWORD. With --drain it runs only group_drain.py.
 Exit status: 0 all checks passed, 1 a check failed, 2 usage, 3 the environment could not be created.
 """
 import argparse
@@ -46,6 +46,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--venv", type=pathlib.Path, help="keep the virtual environment here")
     parser.add_argument("--topic", default="orders")
+    parser.add_argument("--drain", action="store_true")
     for option in SECURITY_OPTIONS:
         parser.add_argument(f"--{option}")
     parser.add_argument("observers", nargs="+", metavar="OBSERVER", help="host:port")
@@ -64,7 +65,9 @@ def main() -> int:
             return 3
         security = [f"--{option}={value}" for option in SECURITY_OPTIONS if (value := getattr(args, option))]
         scripts = [[HERE / "roundtrip.py", "--topic", args.topic, *security]]
-        if not args.ca:
+        if args.drain:
+            scripts = [[HERE / "group_drain.py", "--topic", args.topic]]
+        elif not args.ca:
             scripts += [[HERE / "services.py"], [HERE / "group_check.py"]]
         for script, *options in scripts:
             run = [python, script, "--stubs", stubs, *options, *args.observers]

@@ -41,6 +41,7 @@ pub use crate::core::{
     group::dead_letter::{DeadLetter, DeliveryFailure},
     group::{GroupEvent, PartitionStatus, StallReason},
     key_outcome::KeyOutcome,
+    partition_offsets::PartitionOffsets,
     receipt::{ProducerStats, Receipt},
     record::Record,
     start_at::StartAt,

@@ -113,6 +113,8 @@ pub enum Rule {
     UploadBeforeLocalTrim,
     /// T4: a sweep spares the objects of later jobs, which a newer leader may have committed.
     SweepSparesNewer,
+    /// T5: a recovered partition skips the offsets that the lost cluster may have used.
+    RecoverySkipsOffsets,
 }
 
 impl Rule {

@@ -174,7 +174,7 @@ pub fn setup_commands() -> Vec<DirectoryCommand> {
         register(4),
         CommandKind::CreateTopic {
             partitioner: Default::default(),
-            recovered_groups: None,
+            recovery: None,
             name: "default/topic".into(),
             topic: TOPIC,
             partitions: vec![[NodeId(1), NodeId(2), NodeId(3)]; 2],

@@ -2,6 +2,8 @@
 //!
 //! There are no fetch sessions (KIP-227), so every request lists all its partitions. There are no transactions, so both
 //! isolation levels read the same records.
+//!
+//! Kafka's response has no next offset. If a read ends in a gap, a made-up marker therefore moves the client across it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -153,11 +155,20 @@ impl Collector<'_> {
     fn add(&mut self, position: usize, requested: usize, response: broker::FetchResponse) {
         let FetchPayload::Records(found) = response.payload else { return };
         let cursor = &mut self.cursors[position];
-        let (before, limit) = (cursor.batches.len(), requested.min(self.max_bytes.saturating_sub(self.bytes)));
+        let before = cursor.batches.len();
+        let limit = requested.min(self.max_bytes.saturating_sub(self.bytes));
         // The first record of a response is exempt from the limits, so that a consumer always advances (KIP-74).
         let count = records::encode(&found, limit, self.bytes == 0, &mut cursor.batches);
-        cursor.offset = Offset(cursor.offset.get() + count as u64);
+        cursor.offset = found[..count].last().map_or(cursor.offset, |last| last.offset.next());
         cursor.is_full = count < found.len();
+        if !cursor.is_full && cursor.offset < response.next_offset {
+            let added = cursor.batches.len() - before;
+            cursor.is_full = self.bytes + added > 0 && added + records::GAP_MARKER_LEN > limit;
+            if !cursor.is_full {
+                records::encode_gap_marker(response.next_offset, &mut cursor.batches);
+                cursor.offset = response.next_offset;
+            }
+        }
         cursor.watermarks = Watermarks { low: response.low_watermark, high: response.high_watermark };
         self.bytes += cursor.batches.len() - before;
         self.reservations.extend((count > 0).then_some(response.reservation));

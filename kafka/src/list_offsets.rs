@@ -57,7 +57,7 @@ async fn list_offset(
         0.. => OffsetSpec::AtTime(LogTime((time_ms - CLOCK_SKEW_MS).max(0).saturating_mul(1_000))),
         _ => return Err(ResponseError::UnsupportedVersion.into()),
     };
-    let ListedOffset { offset, term } = look_up(call, &partition, spec).await?;
+    let ListedOffset { offset, term, .. } = look_up(call, &partition, spec).await?;
     let found = match spec {
         OffsetSpec::AtTime(_) => search(call, partition, offset, time_ms).await.map_err(KafkaError::of_partition)?,
         _ => Some((offset, -1)),
@@ -99,7 +99,7 @@ async fn search(
                 return Ok(last);
             }
         }
-        if response.next_offset >= response.high_watermark {
+        if response.next_offset >= response.readable_end {
             return Ok(None);
         }
         request.offset = response.next_offset;

@@ -45,7 +45,7 @@ pub fn directory_with_one_partition() -> Directory {
     let live = directory.nodes().keys().copied().collect();
     let create = CommandKind::CreateTopic {
         partitioner: Default::default(),
-        recovered_groups: None,
+        recovery: None,
         name: "default/t".to_owned(),
         topic: TopicId(2),
         partitions: place_partitions(&directory, &live, 1).expect("three fault domains"),

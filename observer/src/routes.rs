@@ -189,6 +189,7 @@ fn topic_route(directory: &Directory, topic: &Topic) -> v1::TopicRoute {
     let count = u32::try_from(topic.groups.len()).unwrap_or(u32::MAX);
     v1::TopicRoute {
         topic_id: Bytes::copy_from_slice(&topic.id.to_bytes()),
+        origin_id: Bytes::copy_from_slice(&topic.recovered_from.unwrap_or(topic.id).to_bytes()),
         name: topic.name.clone(),
         hash: topic.partitioner.hash_name().to_owned(),
         slot_count: topic.partitioner.slot_count(count),

@@ -44,6 +44,12 @@ impl TopicName {
         &self.namespace
     }
 
+    /// Whether the namespace starts with `_`. Those are kept for Quorate's own topics, and no client may create one there.
+    #[must_use]
+    pub fn is_reserved(&self) -> bool {
+        self.namespace.starts_with('_')
+    }
+
     /// The name within its namespace.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -107,6 +113,13 @@ mod tests {
         assert_eq!(topic.to_string(), "default/orders");
         assert_eq!(topic.short(), "orders");
         assert_eq!("eu/orders".parse::<TopicName>().unwrap().short(), "eu/orders");
+    }
+
+    #[test]
+    fn only_a_namespace_that_starts_with_an_underscore_is_reserved() {
+        for (name, is_reserved) in [("_system/a", true), ("_/a", true), ("_a", false), ("a_/_b", false)] {
+            assert_eq!(name.parse::<TopicName>().unwrap().is_reserved(), is_reserved, "{name}");
+        }
     }
 
     #[test]

@@ -3,13 +3,46 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::ids::{Offset, Term};
+use crate::groups::{GroupName, OffsetSet};
+use crate::ids::{Offset, Term, TopicId};
 use crate::internal::{Extent, Manifest};
 use crate::time::LogTime;
-use crate::v1::TieringStatus;
+use crate::v1::{TieringStatus, TopicRecovery};
 
 /// A recovered partition ends at this offset at most. Kafka's offsets are signed, and the partition must be able to grow.
 pub const RECOVERED_END_MAX: u64 = 1 << 62;
+
+/// A recovery skips this many offsets after the last one that the manifest knows of (protocol T5). At a million records
+/// per second, the lost cluster would have needed 71 minutes without writing a manifest to reach the new offsets.
+pub const RECOVERY_GAP: u64 = 1 << 32;
+
+/// What distinguishes the creation of a topic from the bucket (protocol T5).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recovery {
+    /// The origin ID of the topic that was copied.
+    pub origin: TopicId,
+    /// The consumer groups that have offsets in it.
+    pub groups: Vec<GroupName>,
+}
+
+impl Recovery {
+    /// `None` if the origin ID or a group's name is invalid.
+    #[must_use]
+    pub fn from_wire(raw: &TopicRecovery) -> Option<Self> {
+        let groups = raw.groups.iter().map(|name| name.parse().ok()).collect::<Option<_>>()?;
+        Some(Self { origin: TopicId::from_slice(&raw.origin_id)?, groups })
+    }
+
+    /// The message, for the new topic with this ID.
+    #[must_use]
+    pub fn to_wire(&self, topic: TopicId) -> TopicRecovery {
+        TopicRecovery {
+            topic_id: topic.to_bytes().to_vec().into(),
+            groups: self.groups.iter().map(ToString::to_string).collect(),
+            origin_id: self.origin.to_bytes().to_vec().into(),
+        }
+    }
+}
 
 /// Identifies a leader's job on the object store, and the object that it writes. A term has one leader, which numbers
 /// its jobs, so no ID occurs twice in a partition. Objects that a recovery has copied have term 0.
@@ -119,13 +152,25 @@ impl Extent {
 }
 
 impl Manifest {
-    /// Whether the extents cover every offset from the low watermark to the end.
+    /// Whether the extents and the gaps cover every offset from the low watermark to the end.
     #[must_use]
     pub fn is_complete(&self) -> bool {
+        let gaps = OffsetSet::from_wire(&self.gaps);
+        let skip_gap = |offset| gaps.first_missing_from(Offset(offset)).get();
+        let reaches_end = |offset| (offset..=skip_gap(offset)).contains(&self.end);
         let Some((first, last)) = self.extents.first().zip(self.extents.last()) else {
-            return self.low_watermark == self.end;
+            return reaches_end(self.low_watermark);
         };
-        (first.base..first.end).contains(&self.low_watermark) && last.end == self.end && are_consecutive(&self.extents)
+        (first.base..first.end).contains(&skip_gap(self.low_watermark))
+            && self.extents.iter().all(|extent| extent.base < extent.end)
+            && self.extents.windows(2).all(|pair| skip_gap(pair[0].end) == pair[1].base)
+            && reaches_end(last.end)
+    }
+
+    /// The offset of the first record that is published after a recovery from this manifest.
+    #[must_use]
+    pub fn resume_offset(&self) -> Offset {
+        Offset(self.end.max(self.high_watermark).saturating_add(RECOVERY_GAP))
     }
 }
 
@@ -144,6 +189,20 @@ fn are_consecutive(extents: &[Extent]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_manifest_is_complete_only_if_it_lists_each_hole_as_a_gap() {
+        let extents = [(10, 20), (30, 40)].map(|(base, end)| Extent { base, end, ..Extent::default() });
+        let gaps = [(5, 10), (20, 30), (40, 50)].map(|(start, end)| crate::v1::OffsetRange { start, end });
+        let manifest =
+            Manifest { low_watermark: 5, end: 50, extents: extents.into(), gaps: gaps.into(), ..Manifest::default() };
+        assert!(manifest.is_complete());
+        for index in 0..gaps.len() {
+            let mut short = manifest.clone();
+            short.gaps[index].end -= 1;
+            assert!(!short.is_complete(), "{short:?}");
+        }
+    }
 
     #[test]
     fn only_the_names_that_quorate_writes_are_parsed() {

@@ -180,6 +180,12 @@ pub const MUTANTS: &[Mutant] = &[
         &[tiered_records::READABLE],
     ),
     mutant(
+        "a recovery reuses lost offsets (T5)",
+        Rule::RecoverySkipsOffsets,
+        Mode::Tiering,
+        &[tiered_records::NOT_REUSED],
+    ),
+    mutant(
         "a late sweep deletes newer objects (T4)",
         Rule::SweepSparesNewer,
         Mode::Tiering,

@@ -28,6 +28,7 @@ mod repair;
 mod scaling;
 mod security;
 mod settings;
+mod stuck_partition;
 mod tiering;
 mod tutorial;
 mod upgrade;

@@ -12,7 +12,7 @@ use crate::security::fixture::{shared, User};
 const PASSWORD: &str = "correct horse";
 
 /// Runs `client-sdk/python/run.py`. A login uses `password`.
-fn run_python(cluster: &Cluster, args: &[&str], password: &str) -> CommandOutput {
+pub fn run_python(cluster: &Cluster, args: &[&str], password: &str) -> CommandOutput {
     // Two runs must not create the virtual environment at the same time.
     static ENVIRONMENT: Mutex<()> = Mutex::new(());
     let _exclusive = ENVIRONMENT.lock();

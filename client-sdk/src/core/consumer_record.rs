@@ -1,5 +1,7 @@
 //! [`ConsumerRecord`], and its decoding from fetched batches.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use quorate_proto::batch::{StoredBatchView, StoredRecords};
 use quorate_proto::ids::{Offset, PartitionNo, Term};
@@ -58,21 +60,39 @@ pub(crate) fn header_pair(header: quorate_proto::v1::Header) -> (String, Option<
     (header.name, (!header.is_null).then_some(header.value))
 }
 
-/// Read position within a fetched chunk.
+/// Read position within a fetched chunk. It yields the records in a range of offsets.
 #[derive(Debug)]
 pub(crate) struct ChunkCursor {
     pub(crate) partition: PartitionNo,
-    /// Records below this offset were already delivered or were not requested.
-    from: Offset,
+    /// The offsets that have not been read. Those without a record in the batches are gaps (protocol R3).
+    unread: Range<Offset>,
     /// Batches not yet decoded, in reverse order.
     batches: Vec<StoredBatchView>,
     records: Option<(StoredRecords, LogTime, Term)>,
+    /// The end of the batch that is being decoded.
+    batch_end: Offset,
 }
 
 impl ChunkCursor {
-    pub(crate) fn new(partition: PartitionNo, from: Offset, mut batches: Vec<StoredBatchView>) -> Self {
+    /// `offsets` lies between the fetch's offset and the response's next offset.
+    pub(crate) fn new(partition: PartitionNo, offsets: Range<Offset>, mut batches: Vec<StoredBatchView>) -> Self {
         batches.reverse();
-        Self { partition, from, batches, records: None }
+        Self { partition, unread: offsets, batches, records: None, batch_end: Offset::ZERO }
+    }
+
+    pub(crate) fn unread(&self) -> &Range<Offset> {
+        &self.unread
+    }
+
+    /// Crosses the gap at the read position, if there is one.
+    pub(crate) fn skip_gap(&mut self) -> Option<Range<Offset>> {
+        let Range { start, end } = self.unread;
+        if start < self.batch_end {
+            return None;
+        }
+        let next_batch = self.batches.iter().rev().find(|batch| batch.end_offset() > batch.base_offset().max(start));
+        self.unread.start = next_batch.map_or(end, |batch| batch.base_offset().min(end)).max(start);
+        Some(start..self.unread.start).filter(|gap| !gap.is_empty())
     }
 }
 
@@ -80,6 +100,10 @@ impl Iterator for ChunkCursor {
     type Item = Result<ConsumerRecord, Refusal>;
 
     fn next(&mut self) -> Option<Self::Item> {
+        self.skip_gap();
+        if self.unread.is_empty() {
+            return None;
+        }
         loop {
             if let Some((records, log_time, epoch)) = &mut self.records {
                 for read in records.by_ref() {
@@ -87,9 +111,10 @@ impl Iterator for ChunkCursor {
                         Ok(read) => read,
                         Err(bad) => return Some(Err(corrupt(self.partition, &bad.to_string()))),
                     };
-                    if offset < self.from {
+                    if offset < self.unread.start {
                         continue;
                     }
+                    self.unread.start = offset.next();
                     return Some(Ok(ConsumerRecord {
                         partition: self.partition,
                         offset,
@@ -107,6 +132,7 @@ impl Iterator for ChunkCursor {
                 }
             }
             let batch = self.batches.pop()?;
+            self.batch_end = batch.end_offset();
             match batch.records() {
                 Ok(records) => self.records = Some((records, batch.prefix().log_time, batch.prefix().epoch)),
                 Err(bad) => return Some(Err(corrupt(self.partition, &bad.to_string()))),

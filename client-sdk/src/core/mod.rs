@@ -4,6 +4,7 @@
 //! - [`producer`]: the producer state machine, with its [`config`], [`effect`]s and [`error`]s.
 //! - [`group`]: the state machine of a member of a consumer group.
 //! - [`record`], [`receipt`], [`key_outcome`], [`consumer_record`], [`start_at`]: what applications send and get back.
+//! - [`partition_offsets`]: where a partition starts and ends.
 //! - [`routes`], [`leader_tracker`], [`backoff`]: which node to contact, and when.
 //! - [`takeover`], [`progress`]: fencing and resuming named producers.
 
@@ -15,6 +16,7 @@ pub mod error;
 pub mod group;
 pub mod key_outcome;
 pub mod leader_tracker;
+pub mod partition_offsets;
 pub mod producer;
 pub mod progress;
 pub mod receipt;

@@ -25,6 +25,8 @@ pub struct PartitionRoute {
 pub struct TopicRoutes {
     /// Topic ID. A topic re-created with the same name has a different ID.
     pub id: TopicId,
+    /// Identifies the topic's records. It equals `id`, except that a recovered topic has the origin ID of its source.
+    pub origin_id: TopicId,
     /// Full name, as `namespace/name`.
     pub name: Arc<str>,
     partitioner: Partitioner,
@@ -40,13 +42,15 @@ impl TopicRoutes {
     pub fn round_robin(id: TopicId, name: &str, partitions: BTreeMap<PartitionNo, PartitionRoute>) -> Self {
         let numbers: Vec<PartitionNo> = partitions.keys().copied().collect();
         let slots = numbers.iter().copied().cycle().take(SLOT_COUNT as usize).collect();
-        Self { id, name: name.into(), partitioner: Partitioner::Xxh3, slots, partitions }
+        Self { id, origin_id: id, name: name.into(), partitioner: Partitioner::Xxh3, slots, partitions }
     }
 
     /// Decodes a topic route. The error describes what is invalid or unsupported.
     fn from_wire(route: &v1::TopicRoute) -> Result<Self, String> {
         let name = &route.name;
         let id = TopicId::from_slice(&route.topic_id).ok_or_else(|| format!("topic {name}: its id is not 16 bytes"))?;
+        let origin_id =
+            TopicId::from_slice(&route.origin_id).ok_or_else(|| format!("topic {name}: its origin is not 16 bytes"))?;
         let partitioner = Partitioner::from_hash_name(&route.hash)
             .filter(|known| route.slot_count == known.slot_count(route.partitions.len() as u32))
             .ok_or_else(|| format!("topic {name}: unknown key hash {} over {} slots", route.hash, route.slot_count))?;
@@ -65,7 +69,7 @@ impl TopicRoutes {
         if let Some(lost) = slots.iter().find(|p| !partitions.contains_key(p)) {
             return Err(format!("topic {name}: slots belong to {lost}, which has no route"));
         }
-        Ok(Self { id, name: name.as_str().into(), partitioner, slots, partitions })
+        Ok(Self { id, origin_id, name: name.as_str().into(), partitioner, slots, partitions })
     }
 
     /// Returns the partition for a record, by its record key or else its idempotency key. `None` if it has neither.
@@ -182,6 +186,7 @@ mod tests {
     fn topic(leader: u64, epoch: u64) -> v1::TopicRoute {
         v1::TopicRoute {
             topic_id: TopicId(9).to_bytes().to_vec().into(),
+            origin_id: TopicId(8).to_bytes().to_vec().into(),
             name: "default/orders".into(),
             hash: Partitioner::Xxh3.hash_name().into(),
             slot_count: SLOT_COUNT,

@@ -12,16 +12,17 @@ use crate::net::Delivery;
 pub struct DedupKey([u8; 32]);
 
 impl DedupKey {
-    /// The key of a record: its topic ID, its partition, and its idempotency key or else its offset.
+    /// The key of a record: its topic's origin ID, its partition, and its idempotency key or else its offset.
     ///
     /// The idempotency key also identifies a copy that was published after the key window. As in the log, equal
     /// idempotency keys in different topics or partitions belong to different messages.
     #[must_use]
-    pub fn of(topic: TopicId, record: &ConsumerRecord) -> Self {
-        let (topic, partition) = (topic.to_bytes(), record.partition.get().to_be_bytes());
+    pub fn of(origin_id: TopicId, record: &ConsumerRecord) -> Self {
+        let origin = origin_id.to_bytes();
+        let partition = record.partition.get().to_be_bytes();
         match &record.idempotency_key {
-            Some(key) => Self::hash(&[b"k", &topic, &partition, key]),
-            None => Self::hash(&[b"o", &topic, &partition, &record.offset.get().to_be_bytes()]),
+            Some(key) => Self::hash(&[b"k", &origin, &partition, key]),
+            None => Self::hash(&[b"o", &origin, &partition, &record.offset.get().to_be_bytes()]),
         }
     }
 
@@ -49,6 +50,6 @@ impl DedupKey {
 
 impl From<&Delivery> for DedupKey {
     fn from(delivery: &Delivery) -> Self {
-        Self::of(delivery.topic_id(), delivery)
+        Self::of(delivery.origin_id(), delivery)
     }
 }

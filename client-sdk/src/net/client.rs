@@ -18,6 +18,7 @@ use super::routing::dns::follow_addresses;
 use super::routing::route_watch::{watch_observer, ConnectErrorKind, Failure, RouteState, Watchers};
 use super::security::SecurityConfig;
 use super::transport::channels::Channels;
+use crate::core::partition_offsets::PartitionOffsets;
 use crate::core::routes::RouteTable;
 use crate::core::start_at::StartAt;
 use crate::net::admin::Admin;
@@ -328,6 +329,30 @@ impl Client {
         let topic = self.context.topic_with_timeout(topic, timeout).await?;
         let mut leader = LeaderClient::new(Arc::clone(&self.context), &topic, partition)?;
         leader.list_offset(at, timeout).await
+    }
+
+    /// Returns where a partition starts and ends, and the means to count its records. This is a linearizable read.
+    ///
+    /// Cancellation: safe.
+    ///
+    /// # Errors
+    /// As [`Self::list_offset`].
+    pub async fn partition_offsets(&self, topic: &str, partition: PartitionNo) -> Result<PartitionOffsets, Refusal> {
+        self.partition_offsets_with_timeout(topic, partition, READ_TIMEOUT).await
+    }
+
+    /// Like [`Self::partition_offsets`], with a custom timeout.
+    ///
+    /// # Errors
+    /// As [`Self::list_offset`].
+    pub async fn partition_offsets_with_timeout(
+        &self,
+        topic: &str,
+        partition: PartitionNo,
+        timeout: Duration,
+    ) -> Result<PartitionOffsets, Refusal> {
+        let topic = self.context.topic_with_timeout(topic, timeout).await?;
+        LeaderClient::new(Arc::clone(&self.context), &topic, partition)?.partition_offsets(timeout).await
     }
 
     /// Returns who published a record, which leader committed it, and what each consumer group did with it. This is a

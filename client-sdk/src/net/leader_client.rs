@@ -8,12 +8,14 @@ use std::time::Duration;
 use quorate_proto::ids::{NodeId, Offset, PartitionNo};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
+use quorate_proto::v1::list_offsets_request::At;
 use quorate_proto::v1::log_client::LogClient;
 use tokio::sync::watch;
 use tonic::{Response, Status};
 
 use crate::core::backoff::Jitter;
 use crate::core::leader_tracker::{denies_access, LeaderTracker, RetryClass};
+use crate::core::partition_offsets::PartitionOffsets;
 use crate::core::routes::TopicRoutes;
 use crate::core::start_at::StartAt;
 use crate::net::context::ClientContext;
@@ -291,7 +293,6 @@ impl LeaderClient {
 
     /// Like [`Self::list_offset`], but distinguishes a timeout from a refusal.
     pub(crate) async fn offset(&mut self, at: StartAt, timeout: Duration) -> Result<Offset, CallError> {
-        use v1::list_offsets_request::At;
         let at = match at {
             StartAt::Offset(offset) => return Ok(offset),
             StartAt::Earliest => At::Earliest(true),
@@ -299,13 +300,23 @@ impl LeaderClient {
             StartAt::Time(time) => At::LogTimeUs(time.0),
             StartAt::LastBytes(bytes) => At::LastBytes(bytes),
         };
+        Ok(Offset(self.list_offsets(at, timeout).await?.offset))
+    }
+
+    /// Looks up where the partition starts and ends.
+    pub(crate) async fn partition_offsets(&mut self, timeout: Duration) -> Result<PartitionOffsets, Refusal> {
+        let response = self.list_offsets(At::Latest(true), timeout).await.map_err(CallError::refusal)?;
+        Ok(PartitionOffsets::from_wire(&response))
+    }
+
+    async fn list_offsets(&mut self, at: At, timeout: Duration) -> Result<v1::ListOffsetsResponse, CallError> {
         let cluster_id = self.cluster_id();
         let response = self.call(timeout, |mut log, partition| {
             let request =
                 v1::ListOffsetsRequest { partition: Some(partition), at: Some(at), cluster_id: cluster_id.clone() };
             async move { log.list_offsets(request).await }
         });
-        Ok(Offset(response.await?.offset))
+        response.await
     }
 
     fn timeout_refusal(&self, timeout: Duration) -> Refusal {

@@ -30,11 +30,25 @@ impl Directory {
         let result = match kind {
             CommandKind::Bootstrap(cluster) => self.bootstrap(cluster, at),
             CommandKind::Register(hello) => self.register(*hello),
-            CommandKind::CreateTopic { name, topic, partitions, retention, partitioner, recovered_groups } => {
-                let (groups, recovered) = (Vec::new(), recovered_groups.is_some());
-                let topic =
-                    Topic { id: topic, name, groups, created: at, retention, partitioner, recovered, deleted: None };
-                self.create_topic(operation, topic, &partitions, &recovered_groups.unwrap_or_default())
+            CommandKind::CreateTopic { name, topic, partitions, retention, partitioner, recovery } => {
+                let groups = Vec::new();
+                let recovered_from = recovery.as_ref().map(|recovery| recovery.origin);
+                let topic = Topic {
+                    id: topic,
+                    name,
+                    groups,
+                    created: at,
+                    retention,
+                    partitioner,
+                    recovered_from,
+                    deleted: None,
+                };
+                self.create_topic(
+                    operation,
+                    topic,
+                    &partitions,
+                    &recovery.map(|recovery| recovery.groups).unwrap_or_default(),
+                )
             }
             CommandKind::Topic(command) => self.topic_command(at, operation, command, &mut record.effect),
             CommandKind::ConsumerGroup(command) => self.group_command(operation, command, &mut record),

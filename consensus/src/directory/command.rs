@@ -5,13 +5,13 @@ use prost::Message as _;
 use quorate_proto::access::PolicyChange;
 use quorate_proto::control::{ChangePhase, Hello, Permit, Retention};
 use quorate_proto::convert::ConvertError;
-use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{
     ClusterId, DirectoryVersion, FeatureLevel, Incarnation, NodeId, OperationId, PermitEpoch, RaftGroupId, ReplicaId,
     TaskId, Term, TopicId,
 };
 use quorate_proto::internal as wire;
 use quorate_proto::slot::Partitioner;
+use quorate_proto::tiering::Recovery;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover};
 
@@ -63,8 +63,8 @@ pub enum CommandKind {
         retention: Retention,
         /// How it maps keys to partitions.
         partitioner: Partitioner,
-        /// Set if the topic is recovered from the bucket: the consumer groups that have offsets in it (protocol T5).
-        recovered_groups: Option<Vec<GroupName>>,
+        /// Set if the topic is recovered from the bucket (protocol T5).
+        recovery: Option<Recovery>,
     },
     /// Alters, deletes or restores a topic.
     Topic(TopicCommand),
@@ -212,14 +212,11 @@ impl DirectoryCommand {
         let kind = match &self.kind {
             CommandKind::Bootstrap(cluster) => Kind::Bootstrap(wire::Bootstrap { cluster_id: cluster.to_string() }),
             CommandKind::Register(hello) => Kind::Register(registration_to_wire(hello)),
-            CommandKind::CreateTopic { name, topic, partitions, retention, partitioner, recovered_groups } => {
+            CommandKind::CreateTopic { name, topic, partitions, retention, partitioner, recovery } => {
                 Kind::CreateTopic(wire::CreateTopicCommand {
                     settings: Some((*retention).into()),
                     partitioner: (*partitioner).into(),
-                    recovery: recovered_groups.as_ref().map(|groups| quorate_proto::v1::TopicRecovery {
-                        groups: groups.iter().map(ToString::to_string).collect(),
-                        ..Default::default()
-                    }),
+                    recovery: recovery.as_ref().map(|recovery| recovery.to_wire(*topic)),
                     name: name.clone(),
                     topic_id: Bytes::copy_from_slice(&topic.to_bytes()),
                     partitions: u32::try_from(partitions.len()).unwrap_or(u32::MAX),
@@ -328,13 +325,13 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
             if !remainder.is_empty() || u32::try_from(placements.len()) != Ok(raw.partitions) {
                 return Err(ConvertError::new("CreateTopicCommand", "nodes", "not three per partition").into());
             }
-            let groups = raw.recovery.as_ref().map(|recovery| {
-                let names = recovery.groups.iter().map(|name| name.parse().ok()).collect();
-                required_field(names, "CreateTopicCommand", "recovery")
-            });
+            let recovery = raw
+                .recovery
+                .as_ref()
+                .map(|raw| required_field(Recovery::from_wire(raw), "CreateTopicCommand", "recovery"));
             CommandKind::CreateTopic {
                 partitioner: raw.partitioner(),
-                recovered_groups: groups.transpose()?,
+                recovery: recovery.transpose()?,
                 name: raw.name,
                 topic: required_field(TopicId::from_slice(&raw.topic_id), "CreateTopicCommand", "topic_id")?,
                 partitions: placements.to_vec(),

@@ -327,7 +327,7 @@ impl Directory {
                 partition: p.number,
                 partition_count: topic.map_or(0, |t| t.groups.len() as u32),
                 partitioner: topic.map(|t| t.partitioner).unwrap_or_default(),
-                recovered: topic.is_some_and(|t| t.recovered),
+                recovered_from: topic.and_then(|t| t.recovered_from),
                 members: p.all_replicas().collect(),
                 config_version: p.config_version,
                 change: p.change,

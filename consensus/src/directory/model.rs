@@ -62,8 +62,8 @@ pub struct Topic {
     pub retention: Retention,
     /// How it maps keys to partitions.
     pub partitioner: Partitioner,
-    /// Its partitions start from manifests in the bucket (protocol T5).
-    pub recovered: bool,
+    /// Its origin ID, if its partitions start from manifests in the bucket (protocol T5).
+    pub recovered_from: Option<TopicId>,
     /// Set while it is deleted and can be restored.
     pub deleted: Option<Deletion>,
 }

@@ -58,7 +58,7 @@ impl Directory {
             created_at_us: t.created.0,
             settings: Some(t.retention.into()),
             partitioner: t.partitioner.into(),
-            recovered: t.recovered,
+            recovered_from: t.recovered_from.map(|id| id.to_bytes().to_vec().into()).unwrap_or_default(),
             deleted_at_us: t.deleted.map_or(0, |deleted| deleted.at.0),
             deleted_left_ms: t.deleted.map_or(0, |deleted| millis(deleted.remaining)),
         };
@@ -174,7 +174,7 @@ fn topic_from_wire(raw: wire::TopicRecord) -> Result<Topic, SnapshotDecodeError>
     let deleted = Deletion { at: LogTime(raw.deleted_at_us), remaining: Duration::from_millis(raw.deleted_left_ms) };
     Ok(Topic {
         partitioner: raw.partitioner(),
-        recovered: raw.recovered,
+        recovered_from: TopicId::from_slice(&raw.recovered_from),
         id: TopicId::from_slice(&raw.topic_id).ok_or_else(|| invalid_record("topic id"))?,
         name: raw.name,
         groups: raw.groups.into_iter().map(RaftGroupId).collect(),

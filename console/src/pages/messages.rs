@@ -45,23 +45,25 @@ pub async fn browse(visit: Visit) -> Result<Page, Refusal> {
 async fn by_position(visit: &Visit, topic: &str) -> Result<Markup, Refusal> {
     let (client, params) = (visit.client(), &visit.params);
     let partition = PartitionNo(params.optional_number("partition")?.unwrap_or(0));
-    let offset_of = |at| async move { client.list_offset(topic, partition, at).await.map(Offset::get) };
-    let (first, end) = tokio::try_join!(offset_of(StartAt::Earliest), offset_of(StartAt::Latest))?;
+    let log = client.partition_offsets(topic, partition).await?;
+    let first = log.low_watermark;
+    let end = log.readable_end;
     let start = match params.text("by") {
-        "time" => offset_of(StartAt::Time(params.time("at")?)).await?,
-        _ => params.optional_number("at")?.unwrap_or(end.saturating_sub(PAGE_RECORDS)),
+        "time" => client.list_offset(topic, partition, StartAt::Time(params.time("at")?)).await?,
+        _ => params.optional_number("at")?.map_or_else(|| log.offset_before(end, PAGE_RECORDS), Offset),
     };
     let start = start.max(first).min(end);
-    let stop = end.min(start + PAGE_RECORDS);
-    let rows = read(visit, topic, partition, start..stop, |record| row(topic, &record)).await?;
-    let link = |at: u64| {
-        query(&visit.path, &[("partition", &partition.get().to_string()), ("by", "offset"), ("at", &at.to_string())])
+    let (rows, stop) = read(visit, topic, partition, start..end, |record| row(topic, &record)).await?;
+    let link = |at: Offset| {
+        let at = at.get().to_string();
+        query(&visit.path, &[("partition", &partition.get().to_string()), ("by", "offset"), ("at", &at)])
     };
     let links = [
-        ("Older", (start > first).then(|| link(start.saturating_sub(PAGE_RECORDS)))),
-        ("Newer", (stop < end).then(|| link(stop))),
+        ("Older", (log.records_in(first..start) > 0).then(|| link(log.offset_before(start, PAGE_RECORDS)))),
+        ("Newer", (log.records_in(stop..end) > 0).then(|| link(stop))),
     ];
-    let summary = format!("Partition {}: first offset {}, end offset {}", partition.get(), count(first), count(end));
+    let summary =
+        format!("Partition {}: first offset {}, end offset {}", partition.get(), count(first.get()), count(end.get()));
     Ok(html! { section.card { (table(rows)) (widgets::pager(&summary, &links)) } })
 }
 
@@ -78,9 +80,8 @@ async fn by_key(visit: &Visit, topic: &str) -> Result<Markup, Refusal> {
         let number = outcome.partition().get();
         match outcome {
             KeyOutcome::Committed { partition, offset, .. } => {
-                let offsets = offset.get()..offset.get() + 1;
-                match read(visit, topic, partition, offsets, |record| row(topic, &record)).await {
-                    Ok(found) => rows.extend(found),
+                match read(visit, topic, partition, offset..offset.next(), |record| row(topic, &record)).await {
+                    Ok((found, _)) => rows.extend(found),
                     Err(refusal) => remarks.push(format!(
                         "The key is committed at offset {} of partition {number}, but {}.",
                         offset.get(),
@@ -106,28 +107,24 @@ async fn by_key(visit: &Visit, topic: &str) -> Result<Markup, Refusal> {
     })
 }
 
-/// Reads committed records as the user, which needs `consume`. Each is dropped as soon as it is rendered.
+/// Reads at most a page of committed records as the user, which needs `consume`. Each is dropped as soon as it is
+/// rendered. Also returns the offset from which the next page starts.
 pub async fn read(
     visit: &Visit,
     topic: &str,
     partition: PartitionNo,
-    offsets: std::ops::Range<u64>,
+    offsets: std::ops::Range<Offset>,
     render: impl Fn(ConsumerRecord) -> Markup,
-) -> Result<Vec<Markup>, Refusal> {
-    let mut rendered = Vec::new();
-    if offsets.is_empty() {
-        return Ok(rendered);
-    }
+) -> Result<(Vec<Markup>, Offset), Refusal> {
     let consumer = visit.client().consumer(topic).partitions([partition]).prefetch_bytes(PREFETCH_BYTES);
-    let mut consumer = consumer.start_at(StartAt::Offset(Offset(offsets.start))).build().await?;
-    while let Some(record) = consumer.next().await.transpose()? {
-        let is_last = record.offset.get() + 1 >= offsets.end;
+    let consumer = consumer.start_at(StartAt::Offset(offsets.start)).end_partition_at(partition, offsets.end);
+    let mut consumer = consumer.build().await?;
+    let mut rendered = Vec::new();
+    while (rendered.len() as u64) < PAGE_RECORDS {
+        let Some(record) = consumer.next().await.transpose()? else { break };
         rendered.push(render(record));
-        if is_last {
-            break;
-        }
     }
-    Ok(rendered)
+    Ok((rendered, consumer.position(partition).unwrap_or(offsets.end)))
 }
 
 fn table(rows: Vec<Markup>) -> Markup {

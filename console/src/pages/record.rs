@@ -21,10 +21,10 @@ pub async fn show(visit: Visit) -> Result<Page, Refusal> {
     let (topic, partition, offset) = (visit.topic()?, visit.partition()?, visit.params.number("offset")?);
     // The trace comes first because it fails for an offset that does not exist, where a read would wait.
     let trace = visit.client().trace(&topic, partition, Offset(offset)).await?;
-    let read = messages::read(&visit, &topic, partition, offset..offset.saturating_add(1), |record| content(&record));
+    let read = messages::read(&visit, &topic, partition, trace.offset..trace.offset.next(), |record| content(&record));
     let content = html! {
         @match read.await {
-            Ok(rendered) => { @for record in &rendered { (record) } }
+            Ok((rendered, _)) => { @for record in &rendered { (record) } }
             Err(refusal) => (widgets::refusal(&refusal)),
         }
         (widgets::card("Trace", &html! { div.body { (self::trace(&visit, &trace)) } }))

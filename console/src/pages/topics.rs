@@ -74,7 +74,7 @@ fn retention(topic: &TopicDescription) -> String {
 pub async fn show(visit: Visit) -> Result<Page, Refusal> {
     let (name, reader) = (visit.topic()?, visit.reader());
     let (topic, why) = tokio::try_join!(reader.describe_topic(&name), reader.explain_topic(&name))?;
-    let records = topic.partitions.iter().map(|p| p.high_watermark.get().saturating_sub(p.low_watermark.get())).sum();
+    let records = topic.partitions.iter().map(|p| p.records).sum();
     let (shown, pager) = widgets::paged(&visit, &topic.partitions);
     let rows = shown.iter().map(|partition| {
         let state = match why.explanations.iter().find(|found| found.partition == partition.partition) {

@@ -5,6 +5,7 @@
 use bytes::{BufMut, Bytes};
 use kafka_protocol::ResponseError;
 use quorate_proto::batch::{BadRecord, BatchBuilder, BatchOptions, ClientTime, Codec, Record};
+use quorate_proto::ids::Offset;
 use quorate_proto::limits::{HEADERS_MAX, UNCOMPRESSED_MAX};
 use quorate_proto::v1::Header;
 use quorate_proto::varint::{self, zigzag};
@@ -27,6 +28,8 @@ const HEADER_LEN: usize = 61;
 const CODEC_BITS: i16 = 0x07;
 const TRANSACTIONAL_OR_CONTROL_BITS: i16 = 0x30;
 const NO_TIMESTAMP: i64 = -1;
+/// The length of the batch that [`encode_gap_marker`] appends.
+pub(crate) const GAP_MARKER_LEN: usize = 78;
 
 /// How an idempotent producer has numbered a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,14 +161,16 @@ pub(crate) fn timestamp(stored: &LogRecord) -> i64 {
     time.div_euclid(1_000)
 }
 
-/// Appends one uncompressed batch to `out`, with as many of the consecutive `records` as fit in `limit` bytes. With
+/// Appends one uncompressed batch to `out`, with as many `records` as fit in `limit` bytes, up to the first gap. With
 /// `force_first`, the first record is included whatever its size. Returns the number of records included.
 pub(crate) fn encode(records: &[LogRecord], limit: usize, force_first: bool, out: &mut Vec<u8>) -> usize {
     let Some(first) = records.first() else { return 0 };
     let (start, base_timestamp) = (out.len(), timestamp(first));
     let (mut count, mut max_timestamp, mut encoded) = (0, base_timestamp, Vec::new());
     out.resize(start + HEADER_LEN, 0);
-    for stored in records {
+    // An offset delta has only 32 bits, so a batch cannot span a gap.
+    let consecutive = records.iter().zip(first.offset.get()..).take_while(|(stored, at)| stored.offset.get() == *at);
+    for (stored, _) in consecutive {
         encoded.clear();
         encode_record(&stored.record, timestamp(stored) - base_timestamp, count, &mut encoded);
         let size = out.len() - start + varint::len(zigzag(encoded.len() as i64)) + encoded.len();
@@ -179,25 +184,67 @@ pub(crate) fn encode(records: &[LogRecord], limit: usize, force_first: bool, out
         out.truncate(start);
         return 0;
     }
-    let batch = &mut out[start..];
-    let length = batch.len() - LENGTH_FROM;
-    let mut header = &mut *batch;
-    header.put_u64(first.offset.get());
-    header.put_u32(length as u32);
-    // Without a leader epoch, consumers skip their check for truncation. They only ever see committed records.
-    header.put_i32(-1);
-    header.put_i8(MAGIC);
-    // The checksum, which is filled in below, and the attributes.
-    header.put_bytes(0, 6);
-    header.put_i32(count - 1);
-    header.put_i64(base_timestamp);
-    header.put_i64(max_timestamp);
-    // The producer ID, epoch and sequence number are -1.
-    header.put_bytes(0xff, 14);
-    header.put_i32(count);
-    let checksum = crc32c::crc32c(&batch[CHECKSUM_FROM..]);
-    batch[CHECKSUM_FROM - 4..CHECKSUM_FROM].copy_from_slice(&checksum.to_be_bytes());
+    let timestamps = [base_timestamp, max_timestamp];
+    BatchHeader { base_offset: first.offset, count, timestamps, attributes: 0, producer: -1 }.write(&mut out[start..]);
     count as usize
+}
+
+/// Appends a control batch that moves a consumer to `gap_end`: an abort marker at the gap's last offset. Clients skip
+/// markers at both isolation levels. Not all of them would get past an empty batch.
+pub(crate) fn encode_gap_marker(gap_end: Offset, out: &mut Vec<u8>) {
+    // The key is version 0 and type 0 (abort). The value is version 0 and coordinator epoch 0.
+    let marker =
+        Record { key: Some(Bytes::from_static(&[0; 4])), value: Bytes::from_static(&[0; 6]), ..Record::default() };
+    let mut encoded = Vec::new();
+    encode_record(&marker, 0, 0, &mut encoded);
+    let start = out.len();
+    out.resize(start + HEADER_LEN, 0);
+    put_bytes(out, Some(&encoded));
+    let header = BatchHeader {
+        base_offset: Offset(gap_end.get() - 1),
+        count: 1,
+        timestamps: [NO_TIMESTAMP; 2],
+        attributes: TRANSACTIONAL_OR_CONTROL_BITS,
+        producer: 0,
+    };
+    header.write(&mut out[start..]);
+}
+
+/// The fields in which fetched batches differ.
+struct BatchHeader {
+    base_offset: Offset,
+    count: i32,
+    /// The first and the highest.
+    timestamps: [i64; 2],
+    attributes: i16,
+    /// Both the producer ID and its epoch; -1 = none.
+    producer: i16,
+}
+
+impl BatchHeader {
+    /// Fills in the header of a whole batch.
+    fn write(&self, batch: &mut [u8]) {
+        let length = batch.len() - LENGTH_FROM;
+        let mut header = &mut *batch;
+        header.put_u64(self.base_offset.get());
+        header.put_u32(length as u32);
+        // Without a leader epoch, consumers skip their check for truncation. They only ever see committed records.
+        header.put_i32(-1);
+        header.put_i8(MAGIC);
+        // The checksum is filled in below.
+        header.put_u32(0);
+        header.put_i16(self.attributes);
+        header.put_i32(self.count - 1);
+        header.put_i64(self.timestamps[0]);
+        header.put_i64(self.timestamps[1]);
+        header.put_i64(self.producer.into());
+        header.put_i16(self.producer);
+        // There is no sequence number.
+        header.put_i32(-1);
+        header.put_i32(self.count);
+        let checksum = crc32c::crc32c(&batch[CHECKSUM_FROM..]);
+        batch[CHECKSUM_FROM - 4..CHECKSUM_FROM].copy_from_slice(&checksum.to_be_bytes());
+    }
 }
 
 fn encode_record(record: &Record, timestamp_delta: i64, offset_delta: i32, out: &mut Vec<u8>) {

@@ -9,7 +9,7 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::Header;
 use quorate_server::broker::LogRecord;
 
-use super::records::{encode, Decoder, IDEMPOTENCY_KEY_HEADER};
+use super::records::{encode, encode_gap_marker, Decoder, GAP_MARKER_LEN, IDEMPOTENCY_KEY_HEADER};
 use super::*;
 
 fn stored(records: &[Record]) -> Vec<LogRecord> {
@@ -25,6 +25,16 @@ fn kafka_batch(records: &[Record]) -> Vec<u8> {
     let mut batch = Vec::new();
     assert_eq!(encode(&stored(records), usize::MAX, false, &mut batch), records.len());
     batch
+}
+
+#[test]
+fn a_batch_ends_at_a_gap_and_a_marker_takes_the_gaps_last_offset() {
+    let mut records = stored(&vec![Record::default(); 3]);
+    records[2].offset = Offset(1 << 32);
+    assert_eq!(encode(&records, usize::MAX, false, &mut Vec::new()), 2);
+    let mut marker = Vec::new();
+    encode_gap_marker(Offset(1 << 32), &mut marker);
+    assert_eq!((marker.len(), &marker[..8]), (GAP_MARKER_LEN, &u64::from(u32::MAX).to_be_bytes()[..]));
 }
 
 /// Replaces the records of a batch by compressed ones.

@@ -31,7 +31,7 @@ pub fn encode_assignment(assignment: &Assignment) -> Bytes {
         partition: assignment.partition.get(),
         partition_count: assignment.partition_count,
         partitioner: assignment.partitioner.into(),
-        recovered: assignment.recovered,
+        recovered_from: assignment.recovered_from.map(|id| id.to_bytes().to_vec().into()).unwrap_or_default(),
         members: assignment
             .members
             .iter()
@@ -56,7 +56,7 @@ pub fn decode_assignment(bytes: Bytes) -> Result<Assignment, BadAssignment> {
     let topic_id = TopicId::from_slice(&stored.topic_id).ok_or_else(|| BadAssignment("invalid topic ID".into()))?;
     Ok(Assignment {
         partitioner: stored.partitioner(),
-        recovered: stored.recovered,
+        recovered_from: TopicId::from_slice(&stored.recovered_from),
         group: RaftGroupId(stored.raft_group_id),
         replica: ReplicaId(stored.replica),
         topic: stored.topic,
@@ -102,7 +102,7 @@ mod tests {
         let assignment = Assignment {
             partition_count: 1,
             partitioner: quorate_proto::slot::Partitioner::Murmur2,
-            recovered: true,
+            recovered_from: Some(TopicId(77)),
             group: RaftGroupId(7),
             replica: ReplicaId(12),
             topic: "default/orders".into(),

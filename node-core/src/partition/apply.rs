@@ -4,7 +4,9 @@ use quorate_consensus::rule::Rule;
 use quorate_proto::batch::{BatchView, Descriptor, Origin, StoredPrefix, Suppressed};
 use quorate_proto::entry::EntryView;
 use quorate_proto::ids::{LogIndex, Offset, ProducerId, Term};
+use quorate_proto::internal::offsets_operation::Kind;
 use quorate_proto::internal::tiering_entry::Change;
+use quorate_proto::internal::OffsetsOperation;
 use quorate_proto::key_run::{self, KeyItem};
 use quorate_proto::time::LogTime;
 
@@ -12,7 +14,7 @@ use super::applied_entry::{AppliedEntry, StoredBatch};
 use super::key_window::{SpilledKeys, WindowKey};
 use super::outcome::{duplicate_receipt, push_outcome, refuse_batch, BatchResult, OutcomeRange, SuppressReason};
 use super::producers::SequenceCheck;
-use super::{Applied, ApplyError, BatchOutcome, Digest, Partition};
+use super::{Applied, ApplyError, BatchOutcome, Digest, OffsetsError, OffsetsOutcome, Partition};
 
 impl Partition {
     /// Applies an empty entry or a Raft configuration entry. Only the applied position changes.
@@ -65,9 +67,8 @@ impl Partition {
             self.resize_key_window(keys_min);
         }
         let recovered_to = tiering.and_then(|change| self.apply_tiering(change));
-        let log = self.bounds();
         let mut applied = Applied {
-            offsets_outcomes: offsets.operations.iter().map(|operation| self.offsets.apply(operation, log)).collect(),
+            offsets_outcomes: offsets.operations.iter().map(|operation| self.apply_offsets(operation)).collect(),
             outcomes: Vec::with_capacity(entry.batches().len()),
             key_outcomes: Vec::new(),
             recovered_to,
@@ -103,6 +104,15 @@ impl Partition {
         Ok(applied)
     }
 
+    pub(super) fn apply_offsets(&mut self, operation: &OffsetsOperation) -> Result<OffsetsOutcome, OffsetsError> {
+        match &operation.kind {
+            Some(Kind::Requeue(requeue)) if self.remote.is_gap(Offset(requeue.offset)) => {
+                Err(OffsetsError::InGap(Offset(requeue.offset)))
+            }
+            _ => self.offsets.apply(operation, self.bounds()),
+        }
+    }
+
     /// Returns the new high watermark if the change is a recovery, which only an unused partition accepts (T5).
     fn apply_tiering(&mut self, change: Change) -> Option<Offset> {
         let mut recovered_to = None;
@@ -110,11 +120,13 @@ impl Partition {
             if self.remote.version() > 0 || self.next_offset > Offset::ZERO || !manifest.is_complete() {
                 return None;
             }
-            (self.low_watermark, self.next_offset) = (Offset(manifest.low_watermark), Offset(manifest.end));
+            self.low_watermark = Offset(manifest.low_watermark);
+            self.next_offset =
+                if Rule::RecoverySkipsOffsets.is_enforced() { manifest.resume_offset() } else { Offset(manifest.end) };
             let last = manifest.extents.last();
             self.digest = last.and_then(|last| Digest::from_slice(&last.digest)).unwrap_or_default();
             self.offsets.recover(&manifest.groups, self.bounds());
-            if self.next_offset > Offset::ZERO {
+            if manifest.end > 0 {
                 // The bucket has no key window and no producers, so their absence must not be taken for "never seen".
                 let newest = LogTime(last.map_or(manifest.written_at_us, |last| last.last_time_us));
                 self.log_time = self.log_time.max(newest);

@@ -72,7 +72,7 @@ pub struct Applied {
     pub key_outcomes: Vec<KeyStatus>,
     /// One per operation of an `offsets` entry, in order.
     pub offsets_outcomes: Vec<Result<OffsetsOutcome, OffsetsError>>,
-    /// The entry made the empty log continue a recovered history, which ends at this offset (T5).
+    /// The entry made the empty log continue a recovered history. The next record gets this offset (T5).
     pub recovered_to: Option<Offset>,
     /// For storage and the tail cache.
     pub entry: AppliedEntry,
@@ -222,7 +222,7 @@ impl Partition {
         self.applied
     }
 
-    /// Offset after the last record.
+    /// The offset that the next record gets.
     #[must_use]
     pub fn high_watermark(&self) -> Offset {
         self.next_offset
@@ -246,6 +246,13 @@ impl Partition {
         LogBounds { low: self.low_watermark, high: self.next_offset, time: self.log_time }
     }
 
+    /// The number of offsets between the watermarks that are in gaps (R3).
+    #[must_use]
+    pub fn gap_offsets(&self) -> u64 {
+        let offsets = self.next_offset.get() - self.low_watermark.get();
+        offsets - self.remote.gaps().count_missing_in(self.low_watermark..self.next_offset)
+    }
+
     /// The state of the consumer groups.
     #[must_use]
     pub fn offsets(&self) -> &OffsetStore {
@@ -261,7 +268,7 @@ impl Partition {
     /// The first retained offset that has not been uploaded.
     #[must_use]
     pub fn upload_start(&self) -> Offset {
-        self.remote.end().unwrap_or(self.low_watermark)
+        self.remote.end().unwrap_or_else(|| self.remote.skip_gap(self.low_watermark))
     }
 
     /// True if expiry is paused after a clock jump (W5). The owner should raise an alarm.

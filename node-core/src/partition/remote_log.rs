@@ -7,10 +7,14 @@
 //! ```
 //! Every checkpoint contains this list, so it must stay short. The leader therefore folds runs of segments into pages,
 //! which are objects too, and unfolds a page when retention reaches it.
+//!
+//! A recovery leaves a gap after the last object that it has copied (T5). So every gap is below the local start, and
+//! none is inside a segment or a page.
 
 use std::sync::Arc;
 
 use quorate_consensus::rule::Rule;
+use quorate_proto::groups::OffsetSet;
 use quorate_proto::ids::Offset;
 use quorate_proto::internal::tiering_entry::Change;
 use quorate_proto::internal::{Extent, RemoteLogState};
@@ -22,16 +26,35 @@ use super::LogBounds;
 pub struct RemoteLog(Arc<RemoteLogState>);
 
 impl RemoteLog {
-    /// The objects in offset order, without gaps. The first one holds the record at the low watermark.
+    /// The objects in offset order. Only [`Self::gaps`] lie between them. The first one holds the oldest retained record.
     #[must_use]
     pub fn extents(&self) -> &[Extent] {
         &self.0.extents
     }
 
-    /// The offset after the last uploaded record. `None` if no retained record is uploaded.
+    /// The offsets that recoveries have skipped. Retention keeps them, because a group may still be behind one.
+    #[must_use]
+    pub fn gaps(&self) -> OffsetSet {
+        OffsetSet::from_wire(&self.0.gaps)
+    }
+
+    /// The end of the gap that holds `offset`, or else `offset`.
+    #[must_use]
+    pub fn skip_gap(&self, offset: Offset) -> Offset {
+        let gap = self.0.gaps.iter().find(|gap| (gap.start..gap.end).contains(&offset.get()));
+        gap.map_or(offset, |gap| Offset(gap.end))
+    }
+
+    /// Whether `offset` is in a gap.
+    #[must_use]
+    pub fn is_gap(&self, offset: Offset) -> bool {
+        self.skip_gap(offset) > offset
+    }
+
+    /// The offset at which the next upload starts. `None` if no retained record is uploaded.
     #[must_use]
     pub fn end(&self) -> Option<Offset> {
-        self.extents().last().map(|last| Offset(last.end))
+        self.extents().last().map(|last| self.skip_gap(Offset(last.end)))
     }
 
     /// Replicas may delete their segments below this offset.
@@ -56,7 +79,8 @@ impl RemoteLog {
     pub(super) fn apply(&mut self, change: Change, log: LogBounds) {
         match change {
             Change::Append(segment) => {
-                let follows = self.end().map_or(segment.base <= log.low.get(), |end| segment.base == end.get());
+                let base = Offset(segment.base);
+                let follows = self.end().map_or(base <= self.skip_gap(log.low), |end| base == end);
                 if follows && segment.base < segment.end && segment.end <= log.high.get() {
                     self.edit().extents.push(segment);
                 }
@@ -80,8 +104,12 @@ impl RemoteLog {
                 }
             }
             Change::Recover(manifest) => {
+                let mut gaps = OffsetSet::from_wire(&manifest.gaps);
+                gaps.insert_range(Offset(manifest.end)..log.high);
                 let state = self.edit();
-                (state.extents, state.local_start) = (manifest.extents, manifest.end);
+                state.extents = manifest.extents;
+                state.gaps = gaps.to_wire();
+                state.local_start = log.high.get();
             }
         }
         self.trim(log.low);

@@ -5,11 +5,11 @@ use quorate_consensus::envelope::Envelope;
 use quorate_consensus::space::DiskSample;
 use quorate_proto::access::PolicyChange;
 use quorate_proto::control::{ExitNotice, LastHeard, Retention, RetentionChange, SessionUp};
-use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{
     LogIndex, NodeId, OperationId, PartitionNo, PersistId, RaftGroupId, TaskId, Term, Ticket, TopicId,
 };
 use quorate_proto::slot::Partitioner;
+use quorate_proto::tiering::Recovery;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1;
 
@@ -46,8 +46,8 @@ pub enum AdminRequest {
         retention: Retention,
         /// How it maps keys to partitions.
         partitioner: Partitioner,
-        /// Set if the topic is recovered from the bucket: the consumer groups that have offsets in it (protocol T5).
-        recovered_groups: Option<Vec<GroupName>>,
+        /// Set if the topic is recovered from the bucket (protocol T5).
+        recovery: Option<Recovery>,
     },
     /// Changes a topic's retention.
     AlterTopic {

@@ -111,10 +111,11 @@ fn describe_partition(
     };
     let reported_term =
         partition.all_replicas().filter_map(|(replica, node)| report(replica, node)).map(|s| s.report.term).max();
-    let known_end = || {
+    // Without a leader, use the report with the highest committed offset.
+    let furthest = leading.or_else(|| {
         let reports = partition.all_replicas().filter_map(|(replica, node)| report(replica, node));
-        reports.map(|latest| latest.report.high_watermark.get()).max().unwrap_or_default()
-    };
+        reports.max_by_key(|latest| latest.report.high_watermark)
+    });
     let remaining = core.lease_remaining(partition.group, now).filter(|_| leader.is_some());
     v1::PartitionDescription {
         directory_version: directory.version().get(),
@@ -128,8 +129,8 @@ fn describe_partition(
         permit_epoch: partition.permit_epoch.get(),
         replicas: partition.all_replicas().map(replica).collect(),
         lease_remaining_ms: remaining.map_or(-1, |duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)),
-        // Without a leader, use the highest committed offset that a replica has reported.
-        high_watermark: leading.map_or_else(known_end, |latest| latest.report.high_watermark.get()),
+        high_watermark: furthest.map_or(0, |latest| latest.report.high_watermark.get()),
+        records: furthest.map_or(0, |latest| latest.report.records()),
         digest: leading.map(|latest| hex(&latest.report.digest)).unwrap_or_default(),
         authoritative: core.is_leading() && (leader.is_none() || leading.is_some()),
         as_of_us: core.cluster_time(now).0,

@@ -5,9 +5,11 @@ use quorate_host::security::Access;
 use quorate_observer_core::observer::event::AdminRequest;
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::control::{Retention, RetentionChange};
-use quorate_proto::groups::{GroupName, TOPIC_GROUPS_MAX};
+use quorate_proto::groups::TOPIC_GROUPS_MAX;
 use quorate_proto::ids::TopicId;
+use quorate_proto::names::TopicName;
 use quorate_proto::refusal::Refusal;
+use quorate_proto::tiering::Recovery;
 use quorate_proto::v1;
 
 use super::directory::{authorize_topic, full_name, invalid_argument, parse_operation_id, DirectoryService};
@@ -18,15 +20,10 @@ fn validate_retention(name: &str, retention: Retention) -> Result<Retention, Ref
 }
 
 /// The caller chooses the folder of the bucket that the topic reads and later deletes, so it must be an operator.
-fn parse_recovery(
-    access: &Access,
-    name: &str,
-    recovery: &v1::TopicRecovery,
-) -> Result<(TopicId, Vec<GroupName>), Refusal> {
+fn parse_recovery(access: &Access, name: &str, recovery: &v1::TopicRecovery) -> Result<(TopicId, Recovery), Refusal> {
     access.require(Right::Operate, Resource::Cluster)?;
-    let groups: Option<Vec<GroupName>> = recovery.groups.iter().map(|group| group.parse().ok()).collect();
-    let parsed = TopicId::from_slice(&recovery.topic_id).zip(groups.filter(|groups| groups.len() <= TOPIC_GROUPS_MAX));
-    parsed.ok_or_else(|| {
+    let parsed = Recovery::from_wire(recovery).filter(|parsed| parsed.groups.len() <= TOPIC_GROUPS_MAX);
+    TopicId::from_slice(&recovery.topic_id).zip(parsed).ok_or_else(|| {
         invalid_argument(name, "`recovery` has an invalid ID or invalid groups", "use `quorate topic recover`")
     })
 }
@@ -39,7 +36,12 @@ impl DirectoryService {
     ) -> Result<v1::TopicDescription, Refusal> {
         let name = full_name(&request.topic)?;
         access.require(Right::Manage, Resource::NewTopic(&name))?;
-        let (partitions, retention) = (request.partitions, Retention::from(request.settings));
+        if name.parse().is_ok_and(|name: TopicName| name.is_reserved()) {
+            let what = "namespaces that start with `_` are reserved";
+            return Err(invalid_argument(&name, what, "choose another namespace"));
+        }
+        let partitions = request.partitions;
+        let retention = Retention::from(request.settings);
         // A group's consumers may create its dead-letter topic, but may not choose what it costs.
         if partitions != 1 || retention != Retention::default() {
             access.require(Right::Manage, Resource::Topic(&name))?;
@@ -55,7 +57,7 @@ impl DirectoryService {
         let operation = parse_operation_id(&name, &request.operation_id)?;
         let retention = validate_retention(&name, retention)?;
         let recovery = request.recovery.map(|recovery| parse_recovery(access, &name, &recovery)).transpose()?;
-        let (topic_id, recovered_groups) = recovery.unzip();
+        let (topic_id, recovery) = recovery.unzip();
         let topic_id = topic_id.unwrap_or_else(|| TopicId(rand::random()));
         let partitioner = v1::Partitioner::try_from(request.partitioner)
             .map_err(|_| invalid_argument(&name, "the partitioner is unknown", "choose xxh3 or murmur2"))?;
@@ -66,7 +68,7 @@ impl DirectoryService {
             topic_id,
             retention,
             partitioner,
-            recovered_groups,
+            recovery,
         };
         self.core.admin(access, create).await?;
         self.topic(name).await

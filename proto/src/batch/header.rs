@@ -5,7 +5,7 @@ use std::fmt;
 use super::error::BadBatch;
 use super::DESCRIPTOR_LEN;
 use crate::ids::{ProducerEpoch, ProducerId, Sequence};
-use crate::le::{array, i64_at, len_u32, u128_at, u16_at, u32_at, u64_at};
+use crate::le::{array, i64_at, len_u32, u16_at, u32_at, u64_at};
 use crate::limits::{BATCH_MAX, BATCH_RECORDS_MAX, COMPRESSION_RATIO_MAX, UNCOMPRESSED_MAX};
 use crate::v1;
 
@@ -40,13 +40,15 @@ mod at {
     pub const TRACE_ID: usize = 88;
     pub const SPAN_ID: usize = 104;
     pub const TRACE_FLAGS: usize = 112;
-    pub const RESERVED_C: usize = 113;
-    pub const RESERVED_D: usize = 120;
+    /// From here to the end of the header.
+    pub const EXTENSIONS: usize = 113;
 }
 
 const PRIORITY_MASK: u16 = 0b11;
 const ALL_OR_NOTHING: u16 = 1 << 2;
 const TRANSACTION: u16 = 1 << 3;
+/// Bits 3 to 7. Like the extension bytes, they are for conditions that only a server acts on.
+const EXTENSION_BITS: u16 = 0b1111_1000;
 
 /// Microseconds since the Unix epoch on a client's clock. The server never interprets it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -270,6 +272,12 @@ impl BatchHeader {
 
     /// Decodes and validates the header, but not the checksum. `bytes` must be exactly one batch.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, BadBatch> {
+        let header = Self::read_stored(bytes)?;
+        no_extensions(bytes).map(|()| header)
+    }
+
+    /// Like [`Self::read`], for a batch that a server has accepted. It may use extensions of a later version.
+    pub(super) fn read_stored(bytes: &[u8]) -> Result<Self, BadBatch> {
         if bytes.len() < HEADER_LEN {
             return Err(BadBatch::Truncated { needed: HEADER_LEN, found: bytes.len() });
         }
@@ -349,21 +357,28 @@ impl BatchHeader {
 
 /// Rejects reserved bits and fields that are set, because they could change the meaning of the batch.
 fn reserved(bytes: &[u8], attributes: u16) -> Result<(), BadBatch> {
-    if attributes & TRANSACTION != 0 {
-        return Err(BadBatch::Unsupported("a transaction"));
-    }
-    if attributes & !(PRIORITY_MASK | ALL_OR_NOTHING) != 0 {
+    if attributes & !(PRIORITY_MASK | ALL_OR_NOTHING | EXTENSION_BITS) != 0 {
         return Err(BadBatch::Unsupported("an attribute of this batch"));
     }
     if u32_at(bytes, at::KEY_ID) != 0 || bytes[at::NONCE..at::RESERVED_B].iter().any(|byte| *byte != 0) {
         return Err(BadBatch::Unsupported("encryption"));
     }
-    let rest = [
-        &bytes[at::RESERVED_A..at::BASE_TIME],
-        &bytes[at::RESERVED_B..at::TRACE_ID],
-        &bytes[at::RESERVED_C..at::RESERVED_D],
-    ];
-    if rest.iter().any(|field| field.iter().any(|byte| *byte != 0)) || u128_at(bytes, at::RESERVED_D) != 0 {
+    if bytes[at::RESERVED_A] != 0 || u32_at(bytes, at::RESERVED_B) != 0 {
+        return Err(BadBatch::Unsupported("a reserved field of this batch"));
+    }
+    Ok(())
+}
+
+/// Rejects extensions. A server that ignored one would store the batch without checking its condition.
+fn no_extensions(bytes: &[u8]) -> Result<(), BadBatch> {
+    let attributes = u16_at(bytes, at::ATTRIBUTES);
+    if attributes & TRANSACTION != 0 {
+        return Err(BadBatch::Unsupported("a transaction"));
+    }
+    if attributes & EXTENSION_BITS != 0 {
+        return Err(BadBatch::Unsupported("an attribute of this batch"));
+    }
+    if bytes[at::EXTENSIONS..HEADER_LEN].iter().any(|byte| *byte != 0) {
         return Err(BadBatch::Unsupported("a reserved field of this batch"));
     }
     Ok(())

@@ -251,7 +251,7 @@ impl StoredBatchView {
         if bytes.len() < end {
             return Err(BadBatch::Truncated { needed: end, found: bytes.len() });
         }
-        let batch = BatchView::parse(bytes.slice(start..end))?;
+        let batch = BatchView::parse_stored(bytes.slice(start..end))?;
         if batch.count() != prefix.count {
             return Err(BadBatch::Malformed("prefix and batch disagree on the number of records"));
         }

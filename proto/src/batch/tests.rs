@@ -260,6 +260,30 @@ fn reserved_features_are_refused_by_name() {
 }
 
 #[test]
+fn a_consumer_ignores_exactly_the_extensions_that_a_publish_may_not_use() {
+    let batch = batch_of(&[record(b"x")], BatchOptions::default());
+    let extensions = (3..8).map(|bit| (20, 1 << bit)).chain((113..HEADER_LEN).map(|at| (at, 0xff)));
+    let others = [(21, 1), (23, 1), (68, 1), (84, 1), (87, 1)];
+    for (at, byte) in extensions.chain(others) {
+        let changed = with_field(&batch, at, &[byte]);
+        assert!(matches!(BatchView::parse(changed.clone()), Err(BadBatch::Unsupported(_))), "{at}: {byte}");
+        let body_len = u32::try_from(changed.len()).unwrap();
+        let prefix = StoredPrefix {
+            base_offset: Offset(7),
+            epoch: Term(1),
+            log_time: LogTime(1),
+            count: 1,
+            visible: 1,
+            body_len,
+        };
+        let stored = [prefix.encode(&Suppressed::default(), &Origin::default()), changed].concat();
+        let read = StoredBatchView::parse(&stored.into()).ok();
+        let read = read.map(|(view, _)| view.records().unwrap().next().unwrap().unwrap());
+        assert_eq!(read, (!others.contains(&(at, byte))).then(|| (Offset(7), record(b"x"))), "{at}: {byte}");
+    }
+}
+
+#[test]
 fn limits_of_a_record_are_checked_when_it_is_pushed() {
     let mut builder = BatchBuilder::default();
     let long = Bytes::from(vec![1; KEY_MAX + 1]);

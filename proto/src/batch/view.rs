@@ -20,8 +20,17 @@ impl BatchView {
     /// # Errors
     /// The batch is truncated, corrupt, too large or unsupported.
     pub fn parse(bytes: Bytes) -> Result<Self, BadBatch> {
-        let header = BatchHeader::read(&bytes)?;
-        let (stored, computed) = (stored_checksum(&bytes), checksum(&bytes));
+        Self::verified(BatchHeader::read(&bytes)?, bytes)
+    }
+
+    /// Like [`Self::parse`], but ignores the header's extensions, as a consumer must.
+    pub(super) fn parse_stored(bytes: Bytes) -> Result<Self, BadBatch> {
+        Self::verified(BatchHeader::read_stored(&bytes)?, bytes)
+    }
+
+    fn verified(header: BatchHeader, bytes: Bytes) -> Result<Self, BadBatch> {
+        let stored = stored_checksum(&bytes);
+        let computed = checksum(&bytes);
         if stored != computed {
             return Err(BadBatch::Checksum { stored, computed });
         }

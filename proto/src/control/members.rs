@@ -69,8 +69,9 @@ pub struct Assignment {
     pub partition_count: u32,
     /// How the topic maps keys to partitions.
     pub partitioner: Partitioner,
-    /// The partition starts from a manifest in the bucket, and serves no clients before that (protocol T5).
-    pub recovered: bool,
+    /// The topic's origin ID, if the partition starts from a manifest in the bucket. It serves no clients before it has
+    /// loaded that (protocol T5).
+    pub recovered_from: Option<TopicId>,
     /// All replicas with their nodes.
     pub members: Vec<(ReplicaId, NodeId)>,
     /// Version of `members`.

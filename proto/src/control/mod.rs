@@ -194,6 +194,8 @@ pub struct ReplicaReport {
     pub change: Option<ChangeReport>,
     /// The first offset that can still be read (W6).
     pub low_watermark: Offset,
+    /// The number of offsets between the watermarks that are in gaps (protocol R3).
+    pub gap_offsets: u64,
     /// Log time of the oldest record; zero = none or unknown.
     pub oldest_record_time: LogTime,
     /// How far back its key window reaches (I7).
@@ -208,6 +210,14 @@ pub struct ReplicaReport {
     pub shedding: bool,
     /// Leader only: the state of tiered storage, if the partition uses it.
     pub tiering: Option<Box<crate::v1::TieringStatus>>,
+}
+
+impl ReplicaReport {
+    /// The number of retained records.
+    #[must_use]
+    pub fn records(&self) -> u64 {
+        self.high_watermark.get().saturating_sub(self.low_watermark.get()).saturating_sub(self.gap_offsets)
+    }
 }
 
 /// How far back a key window reaches (I7).

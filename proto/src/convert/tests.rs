@@ -92,6 +92,7 @@ fn report() -> impl Strategy<Value = ReplicaReport> {
                 caught_up: flags[2],
             }),
             low_watermark: Offset(ids.5),
+            gap_offsets: ids.4,
             oldest_record_time: LogTime(i64::from(digest[0])),
             tiering: Some(Box::new(crate::v1::TieringStatus { remote_end: digest[0].into(), ..Default::default() })),
             keys: KeyHorizon { since: LogTime(i64::from(digest[0])), shortened: digest[0] & 1 == 1 },
@@ -218,7 +219,7 @@ fn down() -> impl Strategy<Value = SessionDown> {
         let one = Assignment {
             partition_count: 3,
             partitioner: crate::slot::Partitioner::Murmur2,
-            recovered: true,
+            recovered_from: Some(TopicId(77)),
             group: RaftGroupId(g),
             replica: ReplicaId(r),
             topic: text,

@@ -52,6 +52,12 @@ impl OffsetSet {
         self.0.gaps(&range).collect()
     }
 
+    /// The number of offsets in `range` that are not in the set.
+    #[must_use]
+    pub fn count_missing_in(&self, range: Range<Offset>) -> u64 {
+        self.missing_in(range).iter().map(|part| part.end.get() - part.start.get()).sum()
+    }
+
     /// The ranges, in order.
     pub fn ranges(&self) -> impl Iterator<Item = Range<Offset>> + '_ {
         self.0.iter().cloned()

@@ -88,7 +88,7 @@ pub enum FetchPayload {
     /// Whole stored batches ([`StoredBatchView`]) in order, possibly several per buffer. The buffers may be slices of
     /// the block cache. The first batch can start before the requested offset.
     Batches(Vec<Bytes>),
-    /// Decoded records, starting at the requested offset.
+    /// Decoded records, none of them before the requested offset.
     Records(Vec<LogRecord>),
 }
 
@@ -102,14 +102,16 @@ impl FetchPayload {
     }
 }
 
-/// The result of a fetch. It has no records if none arrived in time.
+/// The result of a fetch. It has no records if none arrived in time, or if it only crosses a gap (protocol R3).
 #[derive(Debug)]
 pub struct FetchResponse {
     /// The records.
     pub payload: FetchPayload,
     /// The offset to fetch next.
     pub next_offset: Offset,
-    /// The offset after the last committed record.
+    /// The offset up to which a fetch can advance now.
+    pub readable_end: Offset,
+    /// The offset that the next record gets.
     pub high_watermark: Offset,
     /// The first offset that retention has kept.
     pub low_watermark: Offset,
@@ -188,7 +190,10 @@ impl Broker {
         request: &FetchRequest,
         deadline: Instant,
     ) -> Result<FetchResponse, Refusal> {
-        let (offset, decoded) = (request.offset, request.format == FetchFormat::Records);
+        // Gaps appear only before the partition serves.
+        let remote = view.remote();
+        let offset = remote.skip_gap(request.offset);
+        let decoded = request.format == FetchFormat::Records;
         let max_bytes = request.max_bytes.min(if decoded { MAX_RECORD_BYTES } else { MAX_BATCH_BYTES });
         let (catch_up, oversize, socket) = (&self.backend.catch_up, &connection.responses.oversize, &connection.socket);
         let mut closing = self.closing();
@@ -200,7 +205,8 @@ impl Broker {
             // A deposed or fenced leader ends its long polls.
             self.check_serving(view)?;
             let mut reservation = connection.responses.reserve(max_bytes as u64);
-            let expired = Instant::now() >= deadline || *closing.borrow();
+            // Crossing a gap is progress, which a consumer that reads up to the end is waiting for.
+            let expired = offset > request.offset || Instant::now() >= deadline || *closing.borrow();
             // Never wait for more than the response can hold.
             let min_bytes = if expired { 0 } else { request.min_bytes.min(reservation.bytes()) };
             // Decoded records are copies and do not pin their block, so they can be cut to the reservation.
@@ -261,10 +267,13 @@ impl Broker {
                 unsent.confirm(next_offset);
             }
             connection.fetch_quota.charge(size as u64, self.now());
+            let next_offset = remote.skip_gap(next_offset);
+            let high_watermark = state.high_watermark.max(next_offset);
             return Ok(FetchResponse {
                 payload,
                 next_offset,
-                high_watermark: state.high_watermark.max(next_offset),
+                readable_end: high_watermark,
+                high_watermark,
                 low_watermark: state.low_watermark,
                 term: state.term,
                 reservation,
@@ -315,8 +324,10 @@ impl Broker {
             TailRead::Empty => None,
             TailRead::Miss => self.read_stored(view, offset, None).await?.and_then(|mut read| read.buffers.pop()),
         };
-        let stored = stored.ok_or_else(|| out_of_range(view, offset, view.view()))?;
-        Ok(StoredBatchView::parse(&stored).map_err(|bad| corrupt_batch(view, &bad))?.0)
+        let batch = stored.map(|stored| StoredBatchView::parse(&stored)).transpose();
+        let batch = batch.map_err(|bad| corrupt_batch(view, &bad))?.map(|(batch, _)| batch);
+        let holds_offset = |batch: &StoredBatchView| (batch.base_offset()..batch.end_offset()).contains(&offset);
+        batch.filter(holds_offset).ok_or_else(|| out_of_range(view, offset, view.view()))
     }
 }
 
@@ -350,9 +361,11 @@ fn corrupt_batch(view: &PartitionView, bad: &BadBatch) -> Refusal {
 }
 
 fn out_of_range(view: &PartitionView, offset: Offset, state: View) -> Refusal {
-    let (low, high) = (state.low_watermark, state.high_watermark);
+    let View { low_watermark: low, high_watermark: high, .. } = state;
     let what = if offset < low {
         format!("{offset} was deleted by retention: the earliest is {low}, the log ends at {high}")
+    } else if offset < high {
+        format!("no record has {offset}; the earliest is {low}, the log ends at {high}")
     } else {
         format!("{offset} is beyond the end of the log at {high}; the earliest is {low}")
     };

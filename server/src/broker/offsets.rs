@@ -1,11 +1,13 @@
 //! Offset lookup: the earliest offset, the latest, or one by time or size.
 
 use quorate_proto::access::Right;
+use quorate_proto::groups::OffsetSet;
 use quorate_proto::ids::{Offset, Term};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::LogTime;
 
 use super::core_request::CoreRequest;
+use super::fetch::Watermarks;
 use super::refusals::unreadable;
 use super::remote::offset_before;
 use super::request::{Caller, PartitionRef};
@@ -25,12 +27,18 @@ pub enum OffsetSpec {
 }
 
 /// The result of an offset lookup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedOffset {
     /// An offset between the low and the high watermark.
     pub offset: Offset,
     /// The leader's term.
     pub term: Term,
+    /// The watermarks at the time of the lookup.
+    pub watermarks: Watermarks,
+    /// The offset up to which a fetch can advance now.
+    pub readable_end: Offset,
+    /// The offsets that the partition has skipped (protocol R3).
+    pub gaps: OffsetSet,
 }
 
 impl Broker {
@@ -69,6 +77,7 @@ impl Broker {
             }
         };
         self.check_fence(&view, term)?;
-        Ok(ListedOffset { offset, term })
+        let watermarks = Watermarks { low: view.view().low_watermark.min(offset), high: latest.max(offset) };
+        Ok(ListedOffset { offset, term, watermarks, readable_end: watermarks.high, gaps: view.remote().gaps() })
     }
 }

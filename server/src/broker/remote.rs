@@ -66,6 +66,8 @@ impl Broker {
 pub(super) fn offset_before(log: &RemoteLog, end: Offset, mut bytes: u64) -> Offset {
     let mut offset = end.get();
     for extent in log.extents().iter().rev().filter(|extent| extent.base < end.get()) {
+        // A gap may follow the object.
+        offset = offset.min(extent.end);
         let record_bytes = (extent.bytes / (extent.end - extent.base)).max(1);
         let records = (bytes / record_bytes).min(offset - extent.base);
         (offset, bytes) = (offset - records, bytes - records * record_bytes);

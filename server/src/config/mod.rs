@@ -371,8 +371,11 @@ impl ServerConfig {
         if self.kafka.advertise.is_some() && self.kafka.listen.is_none() {
             errors.push("kafka.advertise needs kafka.listen".to_owned());
         }
-        if format!("{}/topic", self.kafka.namespace).parse::<TopicName>().is_err() {
-            errors.push(format!("kafka.namespace '{}' is not a valid namespace", self.kafka.namespace));
+        if format!("{}/topic", self.kafka.namespace).parse::<TopicName>().ok().is_none_or(|name| name.is_reserved()) {
+            errors.push(format!(
+                "kafka.namespace '{}' is not a valid namespace, or starts with `_`",
+                self.kafka.namespace
+            ));
         }
         errors
     }
@@ -571,6 +574,7 @@ mod tests {
         let wrong = ServerConfig {
             disk: DiskThresholds { hard_bytes: 3 << 30, ballast_bytes: 4 << 30, ..DiskThresholds::default() },
             scrub: ScrubConfig { interval_s: 0, ..ScrubConfig::default() },
+            kafka: KafkaConfig { namespace: "_system".to_owned(), ..KafkaConfig::default() },
             ..valid.clone()
         };
         let text = wrong.validate().expect_err("refused").to_string();
@@ -578,6 +582,7 @@ mod tests {
             "disk.soft_bytes (2147483648) must be more than disk.hard_bytes (3221225472)",
             "disk.hard_bytes (3221225472) must be more than disk.ballast_bytes (4294967296)",
             "scrub.interval_s must be at least 1",
+            "kafka.namespace '_system' is not a valid namespace",
         ] {
             assert!(text.contains(part), "{text}");
         }

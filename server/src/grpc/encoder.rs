@@ -73,6 +73,7 @@ impl From<FetchResponse> for FetchMessage {
         let head = v1::FetchResponse {
             payload,
             next_offset: response.next_offset.get(),
+            readable_end: response.readable_end.get(),
             high_watermark: response.high_watermark.get(),
             low_watermark: response.low_watermark.get(),
             epoch: response.term.get(),
@@ -219,6 +220,7 @@ mod tests {
                 FetchMessage::from(FetchResponse {
                     payload: payload.clone(),
                     next_offset: Offset(300),
+                    readable_end: Offset(400),
                     high_watermark: Offset(70_000),
                     low_watermark: Offset(2),
                     term: Term(3),
@@ -226,8 +228,14 @@ mod tests {
                 })
             };
             let payload = Some(expected);
-            let wanted =
-                v1::FetchResponse { payload, next_offset: 300, high_watermark: 70_000, low_watermark: 2, epoch: 3 };
+            let wanted = v1::FetchResponse {
+                payload,
+                next_offset: 300,
+                readable_end: 400,
+                high_watermark: 70_000,
+                low_watermark: 2,
+                epoch: 3,
+            };
             assert_eq!(received::<v1::FetchResponse>(&message().into_response()), wanted);
             let (mut pushed, mut written) = message().into_push();
             assert_eq!(received::<v1::SubscribeResponse>(&pushed).kind, Some(Kind::Data(wanted)));

@@ -69,7 +69,14 @@ impl Log for LogService {
             let partition = convert::partition(&self.broker, &request.cluster_id, request.partition)?;
             let spec = convert::offset_spec(request.at, &partition)?;
             let listed = self.broker.list_offset(&caller, &partition, spec).await?;
-            Ok(v1::ListOffsetsResponse { offset: listed.offset.get(), epoch: listed.term.get() })
+            Ok(v1::ListOffsetsResponse {
+                offset: listed.offset.get(),
+                epoch: listed.term.get(),
+                readable_end: listed.readable_end.get(),
+                high_watermark: listed.watermarks.high.get(),
+                low_watermark: listed.watermarks.low.get(),
+                gaps: listed.gaps.to_wire(),
+            })
         })
         .await
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_bucket::{BucketError, PartitionFolder};
+use quorate_proto::ids::Offset;
 use quorate_proto::internal::Extent;
 use quorate_proto::status::status;
 use quorate_proto::v1::{DigestPoint, ReplicaFault, VerifyResponse};
@@ -53,7 +54,9 @@ impl RemoteVerification {
                 Err(error) => self.on_failure(&extent, &error).map(|()| Vec::new())?,
             };
             for segment in &segments[segments.partition_point(|segment| segment.end <= offset)..] {
-                if let Err(error) = self.verify(segment, (segment.base == offset).then_some(&digest)).await {
+                // The digest chain continues across a gap.
+                let is_next = self.view.remote().skip_gap(Offset(offset)) == Offset(segment.base);
+                if let Err(error) = self.verify(segment, is_next.then_some(&digest)).await {
                     self.on_failure(segment, &error)?;
                 }
                 (offset, digest) = (segment.end, segment.digest.clone());

@@ -336,7 +336,7 @@ mod tests {
         let assignment = Assignment {
             partition_count: 1,
             partitioner: quorate_proto::slot::Partitioner::Xxh3,
-            recovered: false,
+            recovered_from: None,
             group: RaftGroupId(7),
             replica: ReplicaId(1),
             topic: "default/t".into(),

@@ -132,7 +132,7 @@ mod tests {
         Assignment {
             partition_count: 1,
             partitioner: quorate_proto::slot::Partitioner::Xxh3,
-            recovered: false,
+            recovered_from: None,
             group: RaftGroupId(7),
             replica: ReplicaId(replica),
             topic: "default/orders".into(),

@@ -94,7 +94,7 @@ impl World {
             duplicates::check(now, group, &log, &client.refused),
             checkers.key_outcomes.check(now, group, &log),
             ordering::check(now, group, &log, &client.raced),
-            checkers.read_history.check(now, group, &log, append),
+            checkers.read_history.check(now, group, self.first_offset(), &log, append),
         ];
         for result in results {
             self.check(result);

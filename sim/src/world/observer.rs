@@ -254,7 +254,7 @@ impl World {
             self.coverage.count("topic creations requested");
             let request = AdminRequest::CreateTopic {
                 partitioner: Default::default(),
-                recovered_groups: self.is_recovered().then(Vec::new),
+                recovery: self.recovery(),
                 name: TOPIC.into(),
                 partitions: PARTITIONS,
                 operation: OperationId(u128::from(self.next_topic_id)),

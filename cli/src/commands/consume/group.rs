@@ -124,7 +124,7 @@ async fn backlog_consumed(admin: Admin, group: String, topic: String) {
         let mut consumed = Vec::new();
         for partition in partitions.iter().filter(|partition| partition.topic == topic) {
             consumed.push(partition.progress.as_ref().is_ok_and(|progress| {
-                let end = *ends.entry(partition.partition).or_insert(progress.high_watermark);
+                let end = *ends.entry(partition.partition).or_insert(progress.readable_end);
                 progress.offset.is_some_and(|offset| offset >= end) && progress.requeued.iter().all(|at| *at >= end)
             }));
         }

@@ -105,6 +105,7 @@ impl Reader<'_> {
                     return Ok(StopReason::Complete);
                 }
                 self.outages.update(&self.consumer.outages())?;
+                self.range.follow_gaps(&mut self.consumer);
                 self.range.fix_ends_when_due(offsets, &mut self.consumer).await?;
                 continue;
             }

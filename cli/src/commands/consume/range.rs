@@ -1,11 +1,14 @@
 //! `--from` and `--until`: which records of each partition are printed.
 
 use std::collections::BTreeMap;
+use std::future::Future;
 use std::sync::Once;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use quorate_client::{Client, Consumer, ConsumerRecord, LogTime, Offset, PartitionNo, Reason, Refusal, StartAt};
+use quorate_client::{
+    Client, Consumer, ConsumerRecord, LogTime, Offset, PartitionNo, PartitionOffsets, Reason, Refusal, StartAt,
+};
 
 use super::args::ConsumeArgs;
 use super::position::Position;
@@ -31,8 +34,15 @@ impl<'a> OffsetLookup<'a> {
     }
 
     async fn get(&self, partition: PartitionNo, at: StartAt) -> Result<Offset, CliError> {
+        self.ask(|limit| self.client.list_offset_with_timeout(self.topic, partition, at, limit)).await
+    }
+
+    async fn bounds(&self, partition: PartitionNo) -> Result<PartitionOffsets, CliError> {
+        self.ask(|limit| self.client.partition_offsets_with_timeout(self.topic, partition, limit)).await
+    }
+
+    async fn ask<T, F: Future<Output = Result<T, Refusal>>>(&self, ask: impl Fn(Duration) -> F) -> Result<T, CliError> {
         let limit = || self.global.time_left().unwrap_or(LOOKUP_TIMEOUT);
-        let ask = |limit| self.client.list_offset_with_timeout(self.topic, partition, at, limit);
         let answer = match ask(limit().min(WARN_AFTER)).await {
             Err(refusal) if is_transient(&refusal) && limit() > WARN_AFTER / 10 => {
                 let Refusal { reason, message: what, subject, .. } = refusal;
@@ -45,16 +55,18 @@ impl<'a> OffsetLookup<'a> {
         Ok(answer?)
     }
 
-    /// The offset of a position in a partition whose end is `end`.
-    async fn of(&self, partition: PartitionNo, position: Position, end: Offset) -> Result<Offset, CliError> {
+    /// The offset of a position in a partition with these bounds.
+    async fn of(
+        &self,
+        partition: PartitionNo,
+        position: Position,
+        bounds: &PartitionOffsets,
+    ) -> Result<Offset, CliError> {
         match position {
             Position::Offset(offset) => Ok(offset),
-            Position::Earliest => self.get(partition, StartAt::Earliest).await,
+            Position::Earliest => Ok(bounds.low_watermark),
             Position::Time(time) => self.get(partition, StartAt::Time(time)).await,
-            Position::BeforeEnd(0) => Ok(end),
-            Position::BeforeEnd(count) => {
-                Ok(self.get(partition, StartAt::Earliest).await?.max(Offset(end.get().saturating_sub(count))))
-            }
+            Position::BeforeEnd(count) => Ok(bounds.offset_before(bounds.readable_end, count)),
         }
     }
 }
@@ -66,8 +78,8 @@ fn is_transient(refusal: &Refusal) -> bool {
 /// Progress in one partition.
 struct Cursor {
     next: Offset,
-    /// The end of the partition when the command started.
-    initial_end: Offset,
+    /// The partition's offsets when the command started.
+    initial: PartitionOffsets,
     /// Stop before this offset.
     until: Option<Offset>,
 }
@@ -97,18 +109,19 @@ pub async fn open(args: &ConsumeArgs, offsets: &OffsetLookup<'_>) -> Result<(Con
     let time_of = |position| if let Position::Time(time) = position { Some(time) } else { None };
     let until_time = args.until.and_then(time_of).filter(|time| time.0 > now_micros());
     let find = |partition| async move {
-        let initial_end = offsets.get(partition, StartAt::Latest).await?;
-        let next = offsets.of(partition, from, initial_end).await?;
-        if matches!(from, Position::Offset(_)) && next > initial_end {
-            let what = format!("offset {} is beyond the end, {}", next.get(), initial_end.get());
-            let (subject, action) = (format!("{topic}/{}", partition.get()), "use a smaller offset, or --partition");
+        let initial = offsets.bounds(partition).await?;
+        let next = offsets.of(partition, from, &initial).await?;
+        if matches!(from, Position::Offset(_)) && next > initial.high_watermark {
+            let what = format!("offset {} is beyond the end, {}", next.get(), initial.high_watermark.get());
+            let subject = format!("{topic}/{}", partition.get());
+            let action = "use a smaller offset, or --partition";
             return Err(Refusal::new(Reason::OffsetOutOfRange, what, subject, action).into());
         }
         let until = match args.until.filter(|_| until_time.is_none()) {
-            Some(until) => Some(offsets.of(partition, until, initial_end).await?),
+            Some(until) => Some(offsets.of(partition, until, &initial).await?),
             None => None,
         };
-        Ok::<_, CliError>((partition, Cursor { next, initial_end, until }))
+        Ok::<_, CliError>((partition, Cursor { next, initial, until }))
     };
     let cursors = try_join_all(partitions.into_iter().map(find)).await?;
     let mut open: BTreeMap<_, _> = cursors.into_iter().filter(|(_, cursor)| !cursor.is_done()).collect();
@@ -133,7 +146,7 @@ impl Range {
 
     /// The number of records that existed at the start and have not been read.
     pub fn unread(&self) -> u64 {
-        self.open.values().map(|cursor| cursor.initial_end.get().saturating_sub(cursor.next.get())).sum()
+        self.open.values().map(|cursor| cursor.initial.records_in(cursor.next..cursor.initial.readable_end)).sum()
     }
 
     /// Advances past a record. Returns whether it is to be printed.
@@ -147,6 +160,14 @@ impl Range {
             consumer.stop(record.partition);
         }
         !beyond && self.from_time.is_none_or(|from| record.log_time >= from)
+    }
+
+    /// Advances past the gaps that the consumer has crossed. No record may follow that would end the partition.
+    pub fn follow_gaps(&mut self, consumer: &mut Consumer) {
+        for (partition, cursor) in &mut self.open {
+            cursor.next = consumer.position(*partition).unwrap_or(cursor.next);
+        }
+        self.stop_finished(consumer);
     }
 
     /// Once the time of `--until` has come, looks up its offsets: an idle partition sends no record that would end it.

@@ -63,7 +63,7 @@ pub async fn run(command: DlqCommand, global: &GlobalArgs, output: &Output) -> R
 }
 
 async fn read_page(queue: &mut DeadLetterQueue, all: bool, from: u64, count: u32) -> Result<Page, Refusal> {
-    let ranges = if all { vec![queue.ids()] } else { queue.unsettled().ranges().collect() };
+    let ranges: Vec<_> = if all { queue.ids() } else { queue.unsettled() }.ranges().collect();
     let mut ids = ranges.into_iter().flat_map(|range| range.start.get().max(from)..range.end.get()).map(Offset);
     let mut letters = Vec::new();
     for id in ids.by_ref().take(count as usize) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_client::admin::{PartitionDescription, TopicDescription};
-use quorate_client::{Client, LogTime, StartAt};
+use quorate_client::{Client, LogTime, Offset, StartAt};
 use quorate_proto::control::{Retention, RetentionChange};
 use quorate_proto::hash::payload_hash;
 use quorate_proto::limits::KEY_WINDOW;
@@ -105,27 +105,31 @@ impl<'a> Change<'a> {
     }
 
     async fn count(&self, client: &Client, partition: &PartitionDescription) -> Option<Loss> {
-        let offset = |at| async move {
-            let offset = client.list_offset(&self.topic.name, partition.partition, at).await;
-            offset.ok().map(|offset| offset.get())
-        };
-        let first = offset(StartAt::Earliest).await?;
-        let mut kept_from = first;
+        let number = partition.partition;
+        let offset = |at| async move { client.list_offset(&self.topic.name, number, at).await.ok() };
+        let mut kept_from = Offset::ZERO;
         for start in self.new_starts() {
             kept_from = kept_from.max(offset(start).await?);
         }
         let window_from = offset(time_before(self.now, KEY_WINDOW)).await?;
-        let end = offset(StartAt::Latest).await?;
+        let log = client.partition_offsets(&self.topic.name, number).await.ok()?;
+        let records_from = |offset| log.records_in(offset..log.high_watermark);
+        let ever = records_from(Offset::ZERO);
+        let stored = records_from(log.low_watermark);
         // If retention has deleted the start of the key window, any older record may belong to it.
-        let recent = if window_from > first { end.saturating_sub(window_from) } else { end };
-        let keys = self.keys_forgotten(end, recent);
-        let history = end > first && self.keeps_less_history();
-        Some(Loss { stored: end.saturating_sub(first), records: kept_from - first, keys, history, unanswered: 0 })
+        let recent = Some(records_from(window_from)).filter(|recent| *recent < stored).unwrap_or(ever);
+        Some(Loss {
+            stored,
+            records: log.records_in(log.low_watermark..kept_from),
+            keys: self.keys_forgotten(ever, recent),
+            history: stored > 0 && self.keeps_less_history(),
+            unanswered: 0,
+        })
     }
 
     fn worst_case(&self, partition: &PartitionDescription) -> Loss {
         let end = partition.high_watermark.get();
-        let stored = end.saturating_sub(partition.low_watermark.get());
+        let stored = partition.records;
         let records = if self.new_starts().is_empty() { 0 } else { stored };
         let keys = self.keys_forgotten(end, end).max(self.keys_forgotten(end, 0));
         Loss { stored, records, keys, history: self.keeps_less_history(), unanswered: 1 }

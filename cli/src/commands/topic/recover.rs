@@ -9,9 +9,9 @@ use std::time::Duration;
 use quorate_bucket::recovery::{copy_partition, list_topics, RecoveryError, StoredTopic};
 use quorate_bucket::{Bucket, PartitionFolder};
 use quorate_client::admin::{Partitioner, TopicSpec};
-use quorate_client::{Client, PartitionNo, Reason, StartAt, TopicId};
+use quorate_client::{Client, Offset, PartitionNo, Reason, StartAt, TopicId};
 use quorate_proto::control::RetentionChange;
-use quorate_proto::groups::GroupName;
+use quorate_proto::groups::{GroupName, OffsetSet};
 use quorate_proto::internal::Manifest;
 use quorate_proto::names::TopicName;
 use quorate_proto::v1::TopicRecovery;
@@ -52,6 +52,10 @@ pub async fn run(args: &RecoverArgs, global: &GlobalArgs, output: &Output) -> Re
     let only: BTreeMap<_, _> = args.offsets.iter().cloned().collect();
     if only.len() < args.offsets.len() {
         return Err(CliError::usage("--offsets takes one range for each partition"));
+    }
+    if name.parse().is_ok_and(|name: TopicName| name.is_reserved()) {
+        // The observers would refuse it too, but only after everything has been copied.
+        return Err(CliError::usage(format!("{name}: namespaces that start with `_` are reserved")));
     }
     if let Err(error) = &topic.manifest {
         let hint = "No partition of the topic has a readable manifest. Restore an earlier version of it in the bucket.";
@@ -208,7 +212,12 @@ impl Source {
     }
 
     fn recovery(&self, id: TopicId) -> TopicRecovery {
-        TopicRecovery { topic_id: id.to_bytes().to_vec().into(), groups: self.groups().into_iter().collect() }
+        let origin_id = self.manifests.first().map(|manifest| manifest.origin_id.clone()).unwrap_or_default();
+        TopicRecovery {
+            origin_id,
+            topic_id: id.to_bytes().to_vec().into(),
+            groups: self.groups().into_iter().collect(),
+        }
     }
 
     /// A partition answers only once it has loaded its history.
@@ -224,11 +233,12 @@ impl Source {
 
     fn to_json(&self, name: &str, done: bool) -> Value {
         let partition = |manifest: &Manifest| {
-            let groups = manifest.groups.iter().map(|one| (one.group.clone(), one.offset.min(manifest.end)));
+            let groups = manifest.groups.iter().map(|one| (one.group.clone(), one.offset));
             json!({
                 "partition": manifest.partition,
                 "low_watermark": manifest.low_watermark,
                 "end_offset": manifest.end,
+                "next_offset": manifest.resume_offset().get(),
                 "bytes": bytes(manifest),
                 "last_record_us": manifest.extents.last().map(|last| last.last_time_us),
                 "manifest_written_at_us": manifest.written_at_us,
@@ -247,7 +257,8 @@ impl Source {
     }
 
     fn to_text(&self, name: &str, done: bool) -> Text {
-        let (mut text, verb) = (Text::default(), if done { "recovered" } else { "would recover" });
+        let mut text = Text::default();
+        let verb = if done { "recovered" } else { "would recover" };
         text.line(&format!("{verb} {name} from cluster {}", self.topic.cluster));
         let row = |manifest: &Manifest| {
             let last =
@@ -256,16 +267,17 @@ impl Source {
                 manifest.partition.to_string(),
                 manifest.low_watermark.to_string(),
                 manifest.end.to_string(),
+                manifest.resume_offset().get().to_string(),
                 format_size(bytes(manifest)),
                 last,
             ]
         };
         text.table(
-            &["partition", "first", "end", "size", "last record"],
+            &["partition", "first", "end", "next", "size", "last record"],
             self.manifests.iter().map(row).collect(),
-            &[0, 1, 2, 3],
+            &[0, 1, 2, 3, 4],
         );
-        text.line("Records from each end on are not recovered. New records get those offsets.");
+        text.line("Records from each end on are not recovered. New records start at the next offset, after a gap.");
         if let lost @ 1.. = self.manifests.iter().map(known_lost).sum::<u64>() {
             text.line(&format!("The old cluster had at least {} beyond those ends.", plural(lost, "record")));
         }
@@ -297,5 +309,5 @@ fn bytes(manifest: &Manifest) -> u64 {
 
 /// The records that existed when the manifest was written, and are not recovered.
 fn known_lost(manifest: &Manifest) -> u64 {
-    manifest.high_watermark.saturating_sub(manifest.end)
+    OffsetSet::from_wire(&manifest.gaps).count_missing_in(Offset(manifest.end)..Offset(manifest.high_watermark))
 }

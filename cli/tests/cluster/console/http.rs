@@ -114,6 +114,11 @@ fn run(cluster: &Cluster, line: &str, input: &str) {
     pipe(&mut commands::command_on(cluster, line), input.as_bytes()).ok();
 }
 
+/// The whole response of a plaintext cluster's console.
+pub fn get(cluster: &Cluster, path: &str) -> String {
+    Browser::new(cluster, 1).get(path).0
+}
+
 /// Waits until the console of a plaintext cluster lists a topic.
 pub fn wait_for_topic(cluster: &Cluster, topic: &str) {
     until("the console to list the topic", || Browser::new(cluster, 1).get("/topics").0.contains(topic).then_some(()));

@@ -122,7 +122,7 @@ fn minimal_rights_suffice_and_a_refusal_names_the_missing_one() {
         let mut member = join(&reader, name).await.unwrap();
         within(within(member.next()).await.unwrap().unwrap().dead_letter("unknown account")).await.unwrap();
         eventually("the dead letter", async || {
-            admin.dead_letters(name).await.is_ok_and(|queue| queue.ids().end.get() == 1)
+            admin.dead_letters(name).await.is_ok_and(|queue| queue.ids().count() == 1)
         })
         .await;
         member.close().await.unwrap();

@@ -114,9 +114,9 @@ pub fn publish(cluster: &Cluster, offsets: Range<u64>) {
 
 /// Checks that `consume` with these arguments returns exactly the records at these offsets first.
 #[track_caller]
-pub fn assert_reads(cluster: &Cluster, arguments: &str, offsets: Range<u64>) {
+pub fn assert_reads(cluster: &Cluster, arguments: &str, offsets: impl Iterator<Item = u64> + Clone) {
     let command =
-        format!("consume {TOPIC} {arguments} --count {} --timeout 90s --format %o:%v", offsets.end - offsets.start);
+        format!("consume {TOPIC} {arguments} --count {} --timeout 90s --format %o:%v", offsets.clone().count());
     let text = quorate(cluster, &command.split(' ').collect::<Vec<_>>()).ok().text();
     let found: Vec<_> = text.lines().map(|line| line.split(':').next()).collect();
     assert!(text.lines().eq(offsets.map(|offset| format!("{offset}:{}", value(offset)))), "{arguments}: {found:?}");

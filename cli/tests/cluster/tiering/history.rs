@@ -4,6 +4,7 @@ use std::path::Path;
 
 use quorate_chaos::cluster::Cluster;
 use quorate_client::StartAt;
+use quorate_proto::tiering::RECOVERY_GAP;
 
 use super::fixture::*;
 use crate::common::{cluster, quorate, quorate_offline, runtime, until};
@@ -12,6 +13,8 @@ use crate::common::{cluster, quorate, quorate_offline, runtime, until};
 const RECORDS: u64 = 300;
 /// More than the local limit of 1 MiB holds.
 const LOCAL: u64 = 20;
+/// The first offset after the recovery.
+const RESUMED: u64 = RECORDS + RECOVERY_GAP;
 
 #[test]
 fn a_history_in_the_bucket_is_read_repaired_recovered_and_deleted() {
@@ -76,9 +79,17 @@ fn a_recovered_dead_letter_is_retried_only_if_its_record_was_recovered() {
     let new = with_store(cluster(), store.path(), "");
     json(&new, &format!("topic recover dlq/audit --from {from}"));
     json(&new, &format!("topic recover ledger --offsets 0=..3 --from {from}"));
-    publish(&new, 3..4);
-    wait_for_upload(&new, 4, 0);
-    assert_reads(&new, "--group audit", 3..4);
+    let resumed = 4 + RECOVERY_GAP;
+    publish(&new, resumed..resumed + 1);
+    wait_for_upload(&new, resumed + 1, 0);
+    assert_reads(&new, "--group audit", resumed..resumed + 1);
+    // The dead-letter topic ends in a gap.
+    let listed = json(&new, "dlq list audit --all");
+    assert!(
+        listed["unsettled"] == 3 && listed["dead_letters"].as_array().is_some_and(|all| all.len() == 4),
+        "{listed}"
+    );
+    assert!(quorate(&new, &["dlq", "show", "audit", "4"]).stderr.contains("no such dead letter"));
     assert!(failure(&new, "dlq retry audit --all").1.to_string().contains("STALE_INCARNATION"));
     let again =
         quorate(&new, &["consume", TOPIC, "--group", "audit", "--count", "2", "--timeout", "90s", "--format", "%o"]);
@@ -115,11 +126,11 @@ fn recovery_keeps_the_offsets(cluster: &mut Cluster, store: &Path) {
     let recovered = json(cluster, &format!("topic recover ledger --from {}", url(store)));
     assert_eq!(recovered["partition"][0]["end_offset"], RECORDS);
     assert!(json(cluster, "group list").to_string().contains("audit"));
-    publish(cluster, RECORDS..RECORDS + 5);
+    publish(cluster, RESUMED..RESUMED + 5);
     restart(cluster);
-    assert_reads(cluster, "--group audit --from earliest", 150..RECORDS + 5);
-    wait_for_upload(cluster, RECORDS + 5, RECORDS);
-    assert_eq!(json(cluster, "verify ledger --remote")["partitions"][0]["to_offset"], RECORDS + 5);
+    assert_reads(cluster, "--group audit --from earliest", (150..RECORDS).chain(RESUMED..RESUMED + 5));
+    wait_for_upload(cluster, RESUMED + 5, RESUMED);
+    assert_eq!(json(cluster, "verify ledger --remote")["partitions"][0]["to_offset"], RESUMED + 5);
     json(cluster, "verify ledger");
 }
 
@@ -144,7 +155,7 @@ fn retention_and_deletion_remove_the_objects(cluster: &Cluster, store: &Path) {
         let starts_at_low = segments()[0].to_string_lossy().contains(&format!("/{low:020}-"));
         (starts_at_low && files(store, &format!("{id}/0/pages/")).is_empty()).then_some(())
     });
-    assert_reads(cluster, "--from earliest", low..RECORDS + 5);
+    assert_reads(cluster, "--from earliest", (low..RECORDS).chain(RESUMED..RESUMED + 5));
 
     let plan = json(cluster, "topic delete ledger");
     json(cluster, &format!("topic delete ledger --plan {}", plan["plan"].as_str().expect("a token")));

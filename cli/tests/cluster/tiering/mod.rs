@@ -2,6 +2,7 @@
 
 mod faults;
 mod fixture;
+mod gaps;
 mod history;
 mod s3;
 mod seaweed;

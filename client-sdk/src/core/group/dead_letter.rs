@@ -129,22 +129,20 @@ impl DeadLetter {
             && (self.truncated || (record.value == self.value && record.headers == self.headers))
     }
 
-    /// The record to publish. `id` is the committed `Nack.dead_letter_id`, so every owner uses the same idempotency
-    /// key.
+    /// The record to publish. Its idempotency key consists of the origin ID of the original's topic, the original's
+    /// position, and the committed `Nack.dead_letter_id`. So every owner uses the same one, even after a recovery.
     #[must_use]
     #[doc(hidden)]
-    pub fn to_record(&self, id: u64) -> Record {
-        Some(self.encode(id, self.truncated))
+    pub fn to_record(&self, origin_id: TopicId, id: u64) -> Record {
+        let key = format!("dlq/{origin_id}/{}/{}/{id:016x}", self.partition.get(), self.offset.get());
+        Some(self.encode(&key, self.truncated))
             .filter(|record| record.content.check().is_ok())
-            .unwrap_or_else(|| self.encode(id, true))
+            .unwrap_or_else(|| self.encode(&key, true))
     }
 
-    fn encode(&self, id: u64, truncated: bool) -> Record {
+    fn encode(&self, idempotency_key: &str, truncated: bool) -> Record {
         let (value, headers) = if truncated { (Bytes::new(), &[][..]) } else { (self.value.clone(), &*self.headers) };
-        let (partition, offset) = (self.partition.get(), self.offset.get());
-        let mut record = Record::new(value)
-            .idempotency_key(format!("dlq/{}/{partition}/{offset}/{id:016x}", self.topic_id))
-            .timestamp(self.timestamp);
+        let mut record = Record::new(value).idempotency_key(idempotency_key.to_owned()).timestamp(self.timestamp);
         record.content.key.clone_from(&self.key);
         record.content.value_is_null = self.value_is_null;
         record = headers.iter().fold(record, |record, (name, value)| match value {
@@ -155,8 +153,8 @@ impl DeadLetter {
             .header(GROUP, self.group.to_string())
             .header(TOPIC, self.topic.clone())
             .header(TOPIC_ID, self.topic_id.to_string())
-            .header(PARTITION, partition.to_string())
-            .header(OFFSET, offset.to_string())
+            .header(PARTITION, self.partition.get().to_string())
+            .header(OFFSET, self.offset.get().to_string())
             .header(ATTEMPTS, self.attempts.to_string());
         if let Some(key) = &self.idempotency_key {
             record = record.header(IDEMPOTENCY_KEY, key.clone());
@@ -257,8 +255,8 @@ mod tests {
         let original =
             Record::new("pay").key("k").idempotency_key("i").header("h", "v").null_header("n").timestamp(LogTime(4));
         let first = letter_of(original);
-        for letter in [letter_of(first.to_record(1)), first] {
-            assert_eq!(DeadLetter::parse(&stored(letter.to_record(2))), Ok(letter));
+        for letter in [letter_of(first.to_record(TopicId(8), 1)), first] {
+            assert_eq!(DeadLetter::parse(&stored(letter.to_record(TopicId(8), 2))), Ok(letter));
         }
     }
 
@@ -268,7 +266,7 @@ mod tests {
         for original in [Record::new(vec![0; RECORD_MAX - 64]), many_headers] {
             let letter = letter_of(original.key("k"));
             let expected = DeadLetter { value: Bytes::new(), headers: Vec::new(), truncated: true, ..letter.clone() };
-            assert_eq!(DeadLetter::parse(&stored(letter.to_record(1))), Ok(expected));
+            assert_eq!(DeadLetter::parse(&stored(letter.to_record(TopicId(8), 1))), Ok(expected));
         }
     }
 

@@ -78,7 +78,7 @@ pub enum Request {
     },
     /// `Log.ListOffsets`. The position is never [`StartAt::Offset`].
     ListOffset(StartAt),
-    /// Publish `letter.to_record(id)` to the group's dead-letter topic, and create the topic if necessary (protocol
+    /// Publish `letter.to_record(…)` to the group's dead-letter topic, and create the topic if necessary (protocol
     /// G4). The core repeats the request after any error.
     DeadLetter {
         /// `Nack.dead_letter_id`.
@@ -95,10 +95,12 @@ pub enum Response {
     Claim(v1::ClaimResponse),
     /// The commit is durable.
     Commit(v1::CommitResponse),
-    /// Records were read.
+    /// Records were read, or a gap was found.
     Fetch {
-        /// The batches from the one that contains the requested offset. Without any, the core fetches again at once.
+        /// The batches with the records from the requested offset on.
         batches: Vec<StoredBatchView>,
+        /// As in `FetchResponse`. If it is the requested offset, the core fetches again at once.
+        next_offset: Offset,
         /// As in `FetchResponse`.
         high_watermark: Offset,
     },

@@ -72,7 +72,7 @@ pub struct DeadLetterQueue {
     group: GroupName,
     /// `None` if the group has no dead-letter topic.
     routes: Option<Arc<TopicRoutes>>,
-    ids: Range<Offset>,
+    ids: OffsetSet,
     unsettled: OffsetSet,
     /// An open consumer of the topic, and the offset that it returns next.
     reader: Option<(Consumer, Offset)>,
@@ -88,7 +88,7 @@ impl Admin {
             admin: self.clone(),
             group: group.parse()?,
             routes: None,
-            ids: Offset::ZERO..Offset::ZERO,
+            ids: OffsetSet::default(),
             unsettled: OffsetSet::default(),
             reader: None,
         };
@@ -101,7 +101,9 @@ impl Admin {
         let routes = self.topic_routes(&topic.name, topic.id).await?;
         let mut leader = self.leader_client(&routes, PARTITION)?;
         let cursor = read_progress(&mut leader, GroupName::DEAD_LETTER_CURSOR, 0, self.call_timeout()).await?;
-        let ids = cursor.low_watermark..cursor.high_watermark;
+        let mut ids = OffsetSet::default();
+        ids.insert_range(cursor.low_watermark..cursor.high_watermark);
+        cursor.gaps.ranges().for_each(|gap| ids.remove_range(gap));
         Ok(DeadLetterQueue { routes: Some(routes), ids, unsettled: cursor.unacked(), ..queue })
     }
 }
@@ -109,8 +111,8 @@ impl Admin {
 impl DeadLetterQueue {
     /// The IDs of all retained dead letters.
     #[must_use]
-    pub fn ids(&self) -> Range<Offset> {
-        self.ids.clone()
+    pub fn ids(&self) -> &OffsetSet {
+        &self.ids
     }
 
     /// The IDs of the dead letters that have been neither retried nor discarded.
@@ -191,10 +193,13 @@ impl DeadLetterQueue {
     }
 
     fn check(&self, id: Offset) -> Result<(), Refusal> {
-        let what = match &self.ids {
-            ids if ids.contains(&id) => return Ok(()),
+        if self.ids.contains(id) {
+            return Ok(());
+        }
+        let describe = |ids: Range<Offset>| format!("{} to {}", ids.start.get(), ids.end.get() - 1);
+        let what = match self.ids.ranges().map(describe).collect::<Vec<_>>().join(" and ") {
             ids if ids.is_empty() => "the group has no dead letters".to_owned(),
-            ids => format!("there is no such dead letter; the IDs are {} to {}", ids.start.get(), ids.end.get() - 1),
+            ids => format!("there is no such dead letter; the IDs are {ids}"),
         };
         Err(Refusal::new(Reason::OffsetOutOfRange, what, self.subject(id), "see `quorate dlq list`"))
     }
@@ -213,30 +218,42 @@ impl DeadLetterQueue {
         let near = self.reader.take().filter(|(_, next)| *next <= id && id.get() - next.get() <= SKIP_MAX);
         let mut consumer = match near {
             Some((consumer, _)) => consumer,
-            None => self.consumer(self.group.dead_letter_topic(), PARTITION, id).await?,
+            None => {
+                let end = self.ids.ranges().last().map_or(id, |ids| ids.end);
+                self.consumer(self.group.dead_letter_topic(), PARTITION, id..end).await?
+            }
         };
-        let record = self.read_to(&mut consumer, id, self.subject(id)).await?;
+        let record = self.read_to(&mut consumer, id, self.subject(id)).await?.ok_or_else(|| {
+            let what = "the dead letter is no longer in the log";
+            Refusal::new(Reason::OffsetOutOfRange, what, self.subject(id), "discard it")
+        })?;
         self.reader = Some((consumer, id.next()));
         Ok(record)
     }
 
-    async fn consumer(&self, topic: String, partition: PartitionNo, from: Offset) -> Result<Consumer, Refusal> {
+    async fn consumer(
+        &self,
+        topic: String,
+        partition: PartitionNo,
+        offsets: Range<Offset>,
+    ) -> Result<Consumer, Refusal> {
         let builder = ConsumerBuilder::new(Arc::clone(&self.admin.context), topic);
-        builder.partitions([partition]).start_at(StartAt::Offset(from)).build().await
+        let builder = builder.partitions([partition]).start_at(StartAt::Offset(offsets.start));
+        builder.end_partition_at(partition, offsets.end).build().await
     }
 
-    /// Skips to the record at `offset`, and returns it.
+    /// Skips to the record at `offset`, and returns it. `None` if the offset is in a gap.
     async fn read_to(
         &self,
         consumer: &mut Consumer,
         offset: Offset,
         subject: String,
-    ) -> Result<ConsumerRecord, Refusal> {
+    ) -> Result<Option<ConsumerRecord>, Refusal> {
         let timeout = self.admin.call_timeout();
-        while let Ok(Some(record)) = tokio::time::timeout(timeout, consumer.next()).await {
-            let record = record?;
-            if record.offset == offset {
-                return Ok(record.detached());
+        while let Ok(next) = tokio::time::timeout(timeout, consumer.next()).await {
+            match next.transpose()? {
+                Some(record) if record.offset < offset => {}
+                record => return Ok(record.filter(|record| record.offset == offset).map(|record| record.detached())),
             }
         }
         Err(consumer.outages().pop().map(|outage| outage.cause).unwrap_or_else(|| {
@@ -325,9 +342,9 @@ impl DeadLetterQueue {
             return Ok(None);
         }
         let routes = self.admin.topic_routes(&topic.name, topic.id).await?;
-        let mut consumer = self.consumer(topic.name, letter.partition, letter.offset).await?;
+        let mut consumer = self.consumer(topic.name, letter.partition, letter.offset..letter.offset.next()).await?;
         let record = self.read_to(&mut consumer, letter.offset, letter.topic.clone()).await?;
-        Ok(letter.is_copy_of(&record).then_some(routes))
+        Ok(record.is_some_and(|record| letter.is_copy_of(&record)).then_some(routes))
     }
 
     /// Acknowledges these dead letters in the progress of the dead-letter cursor.

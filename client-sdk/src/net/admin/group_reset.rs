@@ -123,7 +123,8 @@ impl OffsetChange {
             let lag = unacked.count();
             unacked.remove_range(Offset::ZERO..after);
             change.skipped = lag - unacked.count();
-            change.redelivered = progress.high_watermark.get().saturating_sub(after.get() + unacked.count());
+            change.redelivered =
+                progress.gaps.count_missing_in(after..progress.high_watermark).saturating_sub(unacked.count());
         }
         change
     }
@@ -295,7 +296,12 @@ impl Admin {
         let PartitionProgress { low_watermark, high_watermark, .. } = progress;
         if reset_epoch.is_none() {
             // The partition may not have applied the deletion of an earlier group with this name yet.
-            progress = PartitionProgress { low_watermark, high_watermark, ..PartitionProgress::default() };
+            progress = PartitionProgress {
+                low_watermark,
+                high_watermark,
+                gaps: progress.gaps,
+                ..PartitionProgress::default()
+            };
         }
         let after = match (destination, position) {
             (Destination::Before(reset), _) => reset

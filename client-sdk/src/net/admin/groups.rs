@@ -69,8 +69,12 @@ pub struct PartitionProgress {
     pub metadata: String,
     /// The first offset that retention has not deleted.
     pub low_watermark: Offset,
-    /// The offset after the last committed record.
+    /// The offset up to which a member can read now.
+    pub readable_end: Offset,
+    /// The end of the committed log: the offset that the next record gets.
     pub high_watermark: Offset,
+    /// The offsets that the partition has skipped. They have no records.
+    pub gaps: OffsetSet,
     /// The number of unacknowledged records. Without an offset, all retained records count.
     pub lag: u64,
     /// The age of the oldest unacknowledged record that is retained. `None` if there is none, or it could not be read.
@@ -102,6 +106,7 @@ impl PartitionProgress {
         let mut unacked = OffsetSet::default();
         let start = self.offset.unwrap_or_default();
         self.acked.missing_in(start..self.high_watermark).into_iter().for_each(|range| unacked.insert_range(range));
+        self.gaps.ranges().for_each(|gap| unacked.remove_range(gap));
         self.requeued.iter().for_each(|offset| unacked.insert(*offset));
         unacked.remove_range(Offset::ZERO..self.low_watermark);
         unacked
@@ -112,16 +117,21 @@ impl FromWire<v1::DescribeOffsetsResponse> for PartitionProgress {
     fn from_wire(response: v1::DescribeOffsetsResponse) -> Self {
         let progress = response.progress.unwrap_or_default();
         let as_of = LogTime(response.as_of_us);
+        let gaps = OffsetSet::from_wire(&response.gaps);
+        let mut acked = OffsetSet::from_wire(&progress.acked);
+        gaps.ranges().for_each(|gap| acked.remove_range(gap));
         Self {
             offset: progress.offset.map(Offset),
             metadata: progress.metadata,
             low_watermark: Offset(response.low_watermark),
+            readable_end: Offset(response.readable_end),
             high_watermark: Offset(response.high_watermark),
+            gaps,
             lag: response.lag,
             lag_age: (response.oldest_unacked_us != 0).then(|| as_of.since(LogTime(response.oldest_unacked_us))),
             owner: Some(response.member).filter(|member| !member.is_empty()),
             epoch: GroupEpoch(response.epoch),
-            acked: OffsetSet::from_wire(&progress.acked),
+            acked,
             retries: from_wire(progress.retries),
             requeued: progress.requeued.into_iter().map(Offset).collect(),
             as_of,

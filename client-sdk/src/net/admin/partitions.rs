@@ -37,8 +37,10 @@ pub struct PartitionDescription {
     pub replicas: Vec<ReplicaDescription>,
     /// The first offset that can still be read; 0 unless the leader has reported.
     pub low_watermark: Offset,
-    /// The offset after the last committed record.
+    /// The end of the committed log: the offset that the next record gets.
     pub high_watermark: Offset,
+    /// The number of retained records. Gaps make it less than the difference between the watermarks.
+    pub records: u64,
     /// The hexadecimal digest of the log up to `high_watermark`, if it is known.
     pub digest: Option<String>,
     /// Log time of the oldest readable record, if there is one and it is known.
@@ -67,6 +69,7 @@ fields!(v1::PartitionDescription => PartitionDescription {
     topic, partition, leader_node, leader, leader_epoch: epoch, pinned_to, lease_remaining: lease_remaining_ms,
     replicas, low_watermark, high_watermark, digest, oldest_record_at: oldest_record_us, keys_since: keys_since_us,
     key_window_shortened, shed_priorities, tiering, authoritative, as_of: as_of_us, raft_group_id, term, permit_epoch,
+    records,
 });
 
 /// One replica of a partition.

@@ -1,5 +1,6 @@
 //! The task that prefetches one partition and follows its leader.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::fetch_call::{fetch, Fetched};
 use super::outage::Outages;
-use crate::core::consumer_record::corrupt;
+use crate::core::consumer_record::{corrupt, ChunkCursor};
 use crate::core::start_at::StartAt;
 use crate::net::leader_client::{Leader, LeaderClient};
 use crate::net::security::needing;
@@ -28,11 +29,32 @@ const PROBE_WAIT_MS: u32 = 1;
 /// After this many consecutive corrupt responses, assume that the stored data is corrupt and stop retrying.
 const MAX_CORRUPT_RESPONSES: u32 = 3;
 
-/// A fetch result: the requested offset and the batches from the one that contains it, or the partition's final error.
+/// A fetch result, or the partition's final error.
 #[derive(Debug)]
 pub(crate) struct Chunk {
     pub(crate) partition: PartitionNo,
-    pub(crate) content: Result<(Offset, Vec<StoredBatchView>), Refusal>,
+    pub(crate) content: Result<ChunkCursor, Refusal>,
+}
+
+/// Where a partition ends, according to the responses so far.
+#[derive(Debug)]
+pub(crate) struct LogEnds {
+    high_watermark: AtomicU64,
+    readable_end: AtomicU64,
+}
+
+impl LogEnds {
+    pub(crate) fn at(offset: Offset) -> Self {
+        Self { high_watermark: AtomicU64::new(offset.get()), readable_end: AtomicU64::new(offset.get()) }
+    }
+
+    pub(crate) fn high_watermark(&self) -> Offset {
+        Offset(self.high_watermark.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn readable_end(&self) -> Offset {
+        Offset(self.readable_end.load(Ordering::Relaxed))
+    }
 }
 
 pub(crate) struct Fetcher {
@@ -40,7 +62,7 @@ pub(crate) struct Fetcher {
     offset: Offset,
     /// Maximum size of one response.
     max_bytes: u32,
-    high_watermark: Arc<AtomicU64>,
+    ends: Arc<LogEnds>,
     corrupt_responses: u32,
     /// The consumer starts at the earliest record, and no fetch has succeeded yet.
     starts_at_earliest: bool,
@@ -53,7 +75,7 @@ impl Fetcher {
         client: LeaderClient,
         offset: Offset,
         max_bytes: u32,
-        high_watermark: Arc<AtomicU64>,
+        ends: Arc<LogEnds>,
         earliest: bool,
         outages: Outages,
     ) -> Self {
@@ -61,7 +83,7 @@ impl Fetcher {
             client,
             offset,
             max_bytes,
-            high_watermark,
+            ends,
             corrupt_responses: 0,
             starts_at_earliest: earliest,
             outages,
@@ -69,15 +91,16 @@ impl Fetcher {
         }
     }
 
-    /// Runs until the consumer is gone or the partition ends with an error.
-    pub(crate) async fn run(mut self, chunks: mpsc::Sender<Chunk>) {
+    /// Runs until `end` is reached, the consumer is gone, or the partition ends with an error.
+    pub(crate) async fn run(mut self, end: Offset, chunks: mpsc::Sender<Chunk>) {
         let partition = self.client.partition;
-        loop {
+        while self.offset < end {
             // Reserve queue space first, so that a response is not held here long after the leader's lease check.
             let Ok(permit) = chunks.reserve().await else { return };
             match self.fetch().await {
-                Ok(Some(batches)) => {
-                    permit.send(Chunk { partition, content: Ok(batches) });
+                Ok(Some((offsets, batches))) => {
+                    let records = ChunkCursor::new(partition, offsets.start..offsets.end.min(end), batches);
+                    permit.send(Chunk { partition, content: Ok(records) });
                 }
                 Ok(None) => {}
                 Err(refusal) => {
@@ -115,8 +138,9 @@ impl Fetcher {
         Ok(leader)
     }
 
-    /// Fetches once. Returns `None` if there are no new records or the fetch must be retried.
-    pub(crate) async fn fetch(&mut self) -> Result<Option<(Offset, Vec<StoredBatchView>)>, Refusal> {
+    /// Fetches once, and returns the offsets that the response covers, with their records. There are none in a gap.
+    /// Returns `None` if there is nothing new, or the fetch must be retried.
+    pub(crate) async fn fetch(&mut self) -> Result<Option<(Range<Offset>, Vec<StoredBatchView>)>, Refusal> {
         let leader = self.leader().await?;
         let request = v1::FetchRequest {
             partition: Some(self.client.wire_partition()),
@@ -136,14 +160,15 @@ impl Fetcher {
             Ok(Err(what)) => return self.on_corrupt_response(leader.node, &what).map(|()| None),
             Err(status) => return self.on_failure(leader.node, &status).await.map(|()| None),
         };
-        self.high_watermark.fetch_max(response.high_watermark, Ordering::Relaxed);
+        self.ends.high_watermark.fetch_max(response.high_watermark, Ordering::Relaxed);
+        self.ends.readable_end.fetch_max(response.readable_end, Ordering::Relaxed);
         self.corrupt_responses = 0;
         self.starts_at_earliest = false;
         self.client.on_success();
         self.outages.clear(self.client.partition);
         let from = self.offset;
         self.offset = Offset(response.next_offset).max(from);
-        Ok((!batches.is_empty()).then_some((from, batches)))
+        Ok((from < self.offset).then_some((from..self.offset, batches)))
     }
 
     /// Handles a failed fetch; an error ends the partition. Looks up the earliest offset again if retention has just

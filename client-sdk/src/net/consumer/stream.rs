@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -13,7 +12,7 @@ use quorate_proto::refusal::Refusal;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
-use super::fetcher::{Chunk, Fetcher, START_OFFSET_TIMEOUT};
+use super::fetcher::{Chunk, Fetcher, LogEnds, START_OFFSET_TIMEOUT};
 use super::outage::{Outage, Outages};
 use crate::core::consumer_record::{ChunkCursor, ConsumerRecord};
 use crate::core::start_at::StartAt;
@@ -34,13 +33,22 @@ pub struct ConsumerBuilder {
     pub(crate) topic: String,
     pub(crate) start: Option<StartAt>,
     pub(crate) starts: BTreeMap<PartitionNo, StartAt>,
+    pub(crate) ends: BTreeMap<PartitionNo, Offset>,
     pub(crate) partitions: Option<BTreeSet<PartitionNo>>,
     prefetch_bytes: u32,
 }
 
 impl ConsumerBuilder {
     pub(crate) fn new(context: Arc<ClientContext>, topic: String) -> Self {
-        Self { context, topic, start: None, starts: BTreeMap::new(), partitions: None, prefetch_bytes: 4 << 20 }
+        Self {
+            context,
+            topic,
+            start: None,
+            starts: BTreeMap::new(),
+            ends: BTreeMap::new(),
+            partitions: None,
+            prefetch_bytes: 4 << 20,
+        }
     }
 
     /// Sets the start position in all partitions. Default [`StartAt::Earliest`].
@@ -54,6 +62,14 @@ impl ConsumerBuilder {
     #[must_use]
     pub fn start_partition_at(mut self, partition: PartitionNo, start: StartAt) -> Self {
         self.starts.insert(partition, start);
+        self
+    }
+
+    /// Ends one partition before this offset, for example its [`crate::PartitionOffsets::readable_end`]. Do not wait for
+    /// the record at `end - 1` instead, because offsets may have gaps.
+    #[must_use]
+    pub fn end_partition_at(mut self, partition: PartitionNo, end: Offset) -> Self {
+        self.ends.insert(partition, end);
         self
     }
 
@@ -96,23 +112,34 @@ impl ConsumerBuilder {
         let ahead = (self.prefetch_bytes / bytes).max(1) as usize;
         let (chunks, fetched) = mpsc::channel(ahead * starts.len().max(1));
         let mut tasks = BTreeMap::new();
-        let mut high_watermarks = BTreeMap::new();
-        let start_offsets = starts.iter().map(|(leader, offset, _)| (leader.partition, *offset)).collect();
+        let mut log_ends = BTreeMap::new();
+        let start_offsets: BTreeMap<_, _> =
+            starts.iter().map(|(leader, offset, _)| (leader.partition, *offset)).collect();
         let outages = Outages::default();
         for (leader, offset, start) in starts {
-            let high_watermark = Arc::new(AtomicU64::new(offset.get()));
-            high_watermarks.insert(leader.partition, Arc::clone(&high_watermark));
             let partition = leader.partition;
-            let fetcher =
-                Fetcher::new(leader, offset, bytes, high_watermark, start == StartAt::Earliest, outages.clone());
-            tasks.insert(partition, tokio::spawn(fetcher.run(chunks.clone())).abort_handle());
+            let ends = Arc::new(LogEnds::at(offset));
+            log_ends.insert(partition, Arc::clone(&ends));
+            let fetcher = Fetcher::new(leader, offset, bytes, ends, start == StartAt::Earliest, outages.clone());
+            let end = self.ends.get(&partition).copied().unwrap_or(Offset(u64::MAX));
+            tasks.insert(partition, tokio::spawn(fetcher.run(end, chunks.clone())).abort_handle());
         }
-        Ok(Consumer { fetched, current: None, ended: BTreeSet::new(), high_watermarks, start_offsets, outages, tasks })
+        let positions = start_offsets.clone();
+        Ok(Consumer {
+            fetched,
+            current: None,
+            ended: BTreeSet::new(),
+            log_ends,
+            start_offsets,
+            positions,
+            outages,
+            tasks,
+        })
     }
 }
 
 /// A [`Stream`] of the committed records of a topic. It delivers each record once, in offset order per partition, and
-/// follows leader changes. It does not join a consumer group or commit offsets.
+/// follows leader changes. It does not join a consumer group or commit offsets. Offsets increase, but may have gaps.
 ///
 /// An error, such as `OFFSET_OUT_OF_RANGE`, ends its partition while the others continue. The stream ends when every
 /// partition has ended.
@@ -122,24 +149,41 @@ pub struct Consumer {
     current: Option<ChunkCursor>,
     /// Partitions that failed to decode or that the application stopped.
     ended: BTreeSet<PartitionNo>,
-    high_watermarks: BTreeMap<PartitionNo, Arc<AtomicU64>>,
+    log_ends: BTreeMap<PartitionNo, Arc<LogEnds>>,
     start_offsets: BTreeMap<PartitionNo, Offset>,
+    /// The positions before `current`.
+    positions: BTreeMap<PartitionNo, Offset>,
     outages: Outages,
     tasks: BTreeMap<PartitionNo, AbortHandle>,
 }
 
 impl Consumer {
-    /// Waits for the next record. Returns `None` when every partition has ended with an error.
+    /// Waits for the next record. Returns `None` when every partition has reached its end or has failed.
     ///
     /// Cancellation: safe, no record is lost.
     pub async fn next(&mut self) -> Option<Result<ConsumerRecord, Refusal>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
-    /// Returns the offset after the partition's last committed record, as of the latest fetch.
+    /// Returns the offset from which the partition continues. It also moves when [`Self::next`] crosses a gap without
+    /// returning a record.
+    #[must_use]
+    pub fn position(&self, partition: PartitionNo) -> Option<Offset> {
+        let current = self.current.as_ref().filter(|cursor| cursor.partition == partition);
+        current.map(|cursor| cursor.unread().start).or_else(|| self.positions.get(&partition).copied())
+    }
+
+    /// Returns the offset up to which the partition can be read, as of the latest fetch. A consumer whose
+    /// [`Self::position`] has reached it has caught up.
+    #[must_use]
+    pub fn readable_end(&self, partition: PartitionNo) -> Option<Offset> {
+        self.log_ends.get(&partition).map(|ends| ends.readable_end())
+    }
+
+    /// Returns the end of the partition's committed log, as of the latest fetch.
     #[must_use]
     pub fn high_watermark(&self, partition: PartitionNo) -> Option<Offset> {
-        self.high_watermarks.get(&partition).map(|high_watermark| Offset(high_watermark.load(Ordering::Relaxed)))
+        self.log_ends.get(&partition).map(|ends| ends.high_watermark())
     }
 
     /// Returns the start offset of each partition that this consumer reads.
@@ -161,19 +205,23 @@ impl Consumer {
     pub fn stop(&mut self, partition: PartitionNo) {
         self.ended.insert(partition);
         self.tasks.remove(&partition).inspect(AbortHandle::abort);
-        self.current.take_if(|cursor| cursor.partition == partition);
+        self.drop_chunk_of(partition);
+    }
+
+    fn drop_chunk_of(&mut self, partition: PartitionNo) {
+        if let Some(cursor) = self.current.take_if(|cursor| cursor.partition == partition) {
+            self.positions.insert(partition, cursor.unread().start);
+        }
     }
 
     /// Returns the next record of the current chunk.
     fn next_of_current(&mut self) -> Option<Result<ConsumerRecord, Refusal>> {
         let cursor = self.current.as_mut()?;
+        let partition = cursor.partition;
         let next = cursor.next();
         match &next {
-            None => self.current = None,
-            Some(Err(_)) => {
-                let partition = cursor.partition;
-                self.stop(partition);
-            }
+            None => self.drop_chunk_of(partition),
+            Some(Err(_)) => self.stop(partition),
             Some(Ok(_)) => {}
         }
         next
@@ -192,9 +240,7 @@ impl Stream for Consumer {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(None) => return Poll::Ready(None),
                 Poll::Ready(Some(chunk)) if self.ended.contains(&chunk.partition) => {}
-                Poll::Ready(Some(Chunk { partition, content: Ok((from, batches)) })) => {
-                    self.current = Some(ChunkCursor::new(partition, from, batches));
-                }
+                Poll::Ready(Some(Chunk { content: Ok(cursor), .. })) => self.current = Some(cursor),
                 Poll::Ready(Some(Chunk { content: Err(refusal), .. })) => return Poll::Ready(Some(Err(refusal))),
             }
         }

@@ -33,11 +33,11 @@ impl ConsumerBuilder {
     /// Consumes as a member of a consumer group, which shares the partitions and stores its progress in the cluster.
     ///
     /// An earlier [`Self::start_at`] becomes [`GroupConsumerBuilder::start_at`]. The group chooses the partitions, so
-    /// `build` fails with `INVALID_ARGUMENT` after [`Self::partitions`] or [`Self::start_partition_at`].
+    /// `build` fails with `INVALID_ARGUMENT` after [`Self::partitions`] or a setting for one partition.
     /// [`GroupConsumerBuilder::buffer_bytes`] takes the place of [`Self::prefetch_bytes`].
     #[must_use]
     pub fn group(self, group: impl Into<String>) -> GroupConsumerBuilder {
-        let selects_partitions = self.partitions.is_some() || !self.starts.is_empty();
+        let selects_partitions = self.partitions.is_some() || !self.starts.is_empty() || !self.ends.is_empty();
         GroupConsumerBuilder::new(self.context, self.topic, group.into(), self.start, selects_partitions)
     }
 }

@@ -63,11 +63,11 @@ impl Delivery {
         self.inner().epoch()
     }
 
-    /// The topic's ID. Together with the partition and the offset, it identifies the record even if the topic is
-    /// re-created.
+    /// The topic's origin ID. Together with the partition and the offset, it identifies the record. A re-created topic
+    /// has another one, and a recovered topic has that of its source.
     #[must_use]
-    pub fn topic_id(&self) -> TopicId {
-        self.shared.topic_id
+    pub fn origin_id(&self) -> TopicId {
+        self.shared.origin_id
     }
 
     /// Restarts the `max_processing` timer, for a delivery that is expected to take long.

@@ -56,7 +56,7 @@ impl Driver {
         group: &GroupName,
         core: GroupCore,
     ) -> (GroupConsumer, oneshot::Receiver<()>) {
-        let shared = Arc::new(Shared::new(Arc::clone(&context), topic.id, core));
+        let shared = Arc::new(Shared::new(Arc::clone(&context), &topic, core));
         let (stream_inputs, from_streams) = mpsc::channel(STREAM_QUEUE);
         let (events, unread_events) = broadcast::channel(EVENTS_MAX);
         let (joined, has_joined) = oneshot::channel();

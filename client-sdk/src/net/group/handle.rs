@@ -39,6 +39,12 @@ impl GroupHandle {
         self.shared.topic_id
     }
 
+    /// The topic's origin ID, as in [`crate::Delivery::origin_id`].
+    #[must_use]
+    pub fn origin_id(&self) -> TopicId {
+        self.shared.origin_id
+    }
+
     /// Returns the consumer's events. The first stream starts at the join, and each further one at the previous call.
     /// The consumer never waits for it: beyond 4 096 unread events, the oldest become [`GroupEvent::Missed`].
     #[must_use]

@@ -1,6 +1,5 @@
 //! Executes the core's requests.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use crate::core::group::{Request, Response};
 use crate::core::record::Record;
 use crate::core::routes::TopicRoutes;
 use crate::net::admin::{Admin, TopicSpec};
-use crate::net::consumer::fetcher::Fetcher;
+use crate::net::consumer::fetcher::{Fetcher, LogEnds};
 use crate::net::consumer::outage::Outages;
 use crate::net::context::ClientContext;
 use crate::net::leader_client::{CallError, LeaderClient};
@@ -69,19 +68,23 @@ impl Requests {
             Request::ListOffset(at) => leader.list_offset(at, NO_TIMEOUT).await.map(Response::ListOffset),
             Request::Fetch { offset, max_bytes } => self.fetch(leader, offset, max_bytes).await,
             Request::DeadLetter { id, letter } => {
-                self.publish(letter.to_record(id)).await.map(|()| Response::DeadLetter)
+                self.publish(letter.to_record(self.topic.origin_id, id)).await.map(|()| Response::DeadLetter)
             }
         }
     }
 
     async fn fetch(&self, leader: LeaderClient, offset: Offset, max_bytes: u32) -> Result<Response, Refusal> {
         let _fetching = Fetching(&self.outages, leader.partition);
-        let end = Arc::new(AtomicU64::new(0));
+        let ends = Arc::new(LogEnds::at(offset));
         let leader = leader.with_channels(&self.channels);
-        let mut fetcher = Fetcher::new(leader, offset, max_bytes, Arc::clone(&end), false, self.outages.clone());
+        let mut fetcher = Fetcher::new(leader, offset, max_bytes, Arc::clone(&ends), false, self.outages.clone());
         loop {
-            if let Some((_, batches)) = fetcher.fetch().await? {
-                return Ok(Response::Fetch { batches, high_watermark: Offset(end.load(Ordering::Relaxed)) });
+            if let Some((offsets, batches)) = fetcher.fetch().await? {
+                return Ok(Response::Fetch {
+                    batches,
+                    next_offset: offsets.end,
+                    high_watermark: ends.high_watermark(),
+                });
             }
         }
     }

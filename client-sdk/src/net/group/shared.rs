@@ -13,6 +13,7 @@ use tokio::sync::{oneshot, Notify};
 
 use super::commit::{shut_down, CommitFuture, Outcome};
 use crate::core::group::{Commit, Delivery, Effect, GroupCore};
+use crate::core::routes::TopicRoutes;
 use crate::net::consumer::outage::Outages;
 use crate::net::context::ClientContext;
 
@@ -43,13 +44,14 @@ pub(super) struct Work {
 pub(super) struct Shared {
     pub context: Arc<ClientContext>,
     pub topic_id: TopicId,
+    pub origin_id: TopicId,
     pub outages: Outages,
     pub wake_driver: Notify,
     state: Mutex<State>,
 }
 
 impl Shared {
-    pub fn new(context: Arc<ClientContext>, topic_id: TopicId, core: GroupCore) -> Self {
+    pub fn new(context: Arc<ClientContext>, topic: &TopicRoutes, core: GroupCore) -> Self {
         let state = State {
             core,
             driver_due: BootTime::ZERO,
@@ -59,7 +61,14 @@ impl Shared {
             is_orphaned: false,
             deliveries: 0,
         };
-        Self { context, topic_id, outages: Outages::default(), wake_driver: Notify::new(), state: Mutex::new(state) }
+        Self {
+            context,
+            topic_id: topic.id,
+            origin_id: topic.origin_id,
+            outages: Outages::default(),
+            wake_driver: Notify::new(),
+            state: Mutex::new(state),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

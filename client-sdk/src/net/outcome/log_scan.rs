@@ -70,14 +70,17 @@ impl LogScan {
         let mut leader = leader.map_err(CallError::Refused)?;
         let earliest = leader.offset(StartAt::Earliest, remaining(deadline)).await?;
         let mut from = record.min_offset.unwrap_or(earliest);
-        // Whether the scan covers every offset that the record can have. A later deletion makes the fetch fail.
-        let range_retained = record.min_offset.is_some() || earliest == Offset::ZERO;
+        // Whether the scan covers every offset that the record can have. A later deletion makes the fetch fail, and a
+        // gap may be where the record was.
+        let mut range_retained = record.min_offset.is_some() || earliest == Offset::ZERO;
         let mut fenced = false;
         loop {
             let end = leader.offset(StartAt::Latest, remaining(deadline)).await?;
             while from < end {
                 let (batches, next) = read(&mut leader, from, remaining(deadline)).await?;
                 for batch in batches {
+                    range_retained &= batch.base_offset() <= from;
+                    from = batch.end_offset();
                     match ScanResult::of(record, &batch) {
                         ScanResult::Found(offset) => return Ok(Some((offset, batch))),
                         ScanResult::Refused => return Ok(None),
@@ -86,6 +89,7 @@ impl LogScan {
                         ScanResult::Continue => {}
                     }
                 }
+                range_retained &= next <= from;
                 from = next;
             }
             if fenced {
@@ -126,7 +130,7 @@ impl LogScan {
         }
     }
 
-    /// Decides from the partition's producer state, because retention has deleted the start of the log.
+    /// Decides from the partition's producer state, because a part of the log is missing.
     async fn check_producer_state<T>(
         &self,
         leader: &mut LeaderClient,
@@ -151,7 +155,7 @@ impl LogScan {
 }
 
 fn deleted(leader: &LeaderClient) -> CallError {
-    let what = "retention has deleted the part of the log that could contain the record";
+    let what = "the record could have been in a gap, or in a part of the log that retention has deleted";
     CallError::TimedOut(indeterminate(leader, what, "use idempotency keys for records that must be resolvable later"))
 }
 

@@ -45,7 +45,7 @@ pub(crate) async fn take_over(
     let deadline = Instant::now() + timeout;
     let mut partitions = topic.partitions.keys().copied();
     let lowest = partitions.next().unwrap_or_default();
-    let begun = Takeover::begin(named_producer(topic.id, name));
+    let begun = Takeover::begin(named_producer(topic.origin_id, name));
     let first = take_over_partition(context, topic, lowest, begun, deadline).await?;
     let others = partitions
         .map(|no| take_over_partition(context, topic, no, Takeover::with_session(first.1.producer), deadline));
@@ -81,7 +81,7 @@ pub struct LastCommitted {
     pub producer_epoch: ProducerEpoch,
     /// The sequence number of the record.
     pub sequence: Sequence,
-    /// The record; `None` if retention has deleted it.
+    /// The record; `None` if it is no longer in the log.
     pub record: Option<ConsumerRecord>,
 }
 
@@ -173,8 +173,8 @@ impl TopicTakeover {
         last: ProducedRecord,
     ) -> Result<LastCommitted, Refusal> {
         let builder = ConsumerBuilder::new(Arc::clone(context), self.topic.name.to_string());
-        let mut consumer =
-            builder.partitions([no]).start_at(StartAt::Offset(last.offset)).prefetch_bytes(1).build().await?;
+        let builder = builder.partitions([no]).start_at(StartAt::Offset(last.offset));
+        let mut consumer = builder.end_partition_at(no, last.offset.next()).prefetch_bytes(1).build().await?;
         let record = match consumer.next().await.transpose() {
             Ok(record) => record,
             Err(refusal) if refusal.reason == Reason::OffsetOutOfRange => None,

@@ -230,7 +230,14 @@ impl log_server::Log for Node {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
         let payload = Some(v1::fetch_response::Payload::Batches(batches));
-        Ok(Response::new(v1::FetchResponse { payload, next_offset, high_watermark: end, low_watermark: 0, epoch: 1 }))
+        Ok(Response::new(v1::FetchResponse {
+            payload,
+            next_offset,
+            readable_end: end,
+            high_watermark: end,
+            low_watermark: 0,
+            epoch: 1,
+        }))
     }
 
     async fn subscribe(
@@ -249,7 +256,7 @@ impl log_server::Log for Node {
             Some(v1::list_offsets_request::At::Latest(_)) => state.partition.log.len() as u64,
             _ => 0,
         };
-        Ok(Response::new(v1::ListOffsetsResponse { offset, epoch: state.term }))
+        Ok(Response::new(v1::ListOffsetsResponse { offset, epoch: state.term, ..Default::default() }))
     }
 
     async fn outcome(&self, request: Request<v1::OutcomeRequest>) -> Result<Response<v1::OutcomeResponse>, Status> {
@@ -301,6 +308,7 @@ fn routes_snapshot(state: &Mutex<State>, version: u64) -> v1::Routes {
         nodes: state.addresses.iter().map(node).collect(),
         topics: vec![v1::TopicRoute {
             topic_id: TopicId(9).to_bytes().to_vec().into(),
+            origin_id: TopicId(8).to_bytes().to_vec().into(),
             name: "default/orders".into(),
             hash: Partitioner::Xxh3.hash_name().into(),
             slot_count: SLOT_COUNT,

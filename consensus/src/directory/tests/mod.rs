@@ -77,7 +77,7 @@ impl Fixture {
         let topic = TopicId(u128::from(self.0.next_group.get()));
         self.apply(CommandKind::CreateTopic {
             partitioner: Default::default(),
-            recovered_groups: None,
+            recovery: None,
             name: name.to_owned(),
             topic,
             partitions,
@@ -170,7 +170,7 @@ fn a_topic_needs_three_fault_domains_two_of_them_live() {
     let shared = vec![[NodeId(1), NodeId(1), NodeId(2)]];
     let kind = CommandKind::CreateTopic {
         partitioner: Default::default(),
-        recovered_groups: None,
+        recovery: None,
         name: "default/x".to_owned(),
         topic: TopicId(1),
         partitions: shared,
@@ -342,7 +342,7 @@ fn a_repeated_operation_changes_nothing() {
     fixture.cluster();
     let make = |topic| CommandKind::CreateTopic {
         partitioner: Default::default(),
-        recovered_groups: None,
+        recovery: None,
         name: "default/t".to_owned(),
         topic: TopicId(topic),
         partitions: vec![[NodeId(1), NodeId(2), NodeId(3)]],

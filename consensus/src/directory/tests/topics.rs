@@ -150,7 +150,7 @@ fn a_late_duplicate_of_a_topic_operation_changes_nothing() {
     fixture.cluster();
     let make = || CommandKind::CreateTopic {
         partitioner: Default::default(),
-        recovered_groups: None,
+        recovery: None,
         name: "default/t".to_owned(),
         topic: TopicId(9),
         partitions: vec![[NodeId(1), NodeId(2), NodeId(3)]],
@@ -175,7 +175,10 @@ fn recover(fixture: &mut Fixture, topic: TopicId, groups: usize) -> Result<Appli
         partitions: vec![[NodeId(1), NodeId(2), NodeId(3)]; 2],
         retention: Retention { tiered: true, local_age: Some(HOUR), ..Retention::default() },
         partitioner: Default::default(),
-        recovered_groups: Some((0..groups).map(|n| format!("g{n}").parse().expect("a name")).collect()),
+        recovery: Some(quorate_proto::tiering::Recovery {
+            origin: TopicId(77),
+            groups: (0..groups).map(|n| format!("g{n}").parse().expect("a name")).collect(),
+        }),
     };
     fixture.apply(command).result.map_err(|refusal| refusal.reason)
 }
@@ -187,7 +190,8 @@ fn a_recovered_topic_is_created_with_all_its_groups_or_not_at_all() {
     assert_eq!((fixture.0.consumer_groups().iter().count(), fixture.0.partitions().len()), (0, 1));
     assert_eq!(recover(&mut fixture, TopicId(9), 2), Ok(Applied::TopicCreated(TopicId(9))));
     let replicas = fixture.0.assignments_for(NodeId(1)).replicas;
-    let assigned: Vec<_> = replicas.iter().map(|one| (one.recovered, one.consumer_groups.len())).collect();
+    let assigned: Vec<_> =
+        replicas.iter().map(|one| (one.recovered_from == Some(TopicId(77)), one.consumer_groups.len())).collect();
     assert_eq!(assigned, [(false, 0), (true, 2), (true, 2)]);
     assert_eq!(fixture.round_trip(), fixture.0);
 }

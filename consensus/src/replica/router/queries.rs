@@ -327,6 +327,7 @@ impl Replica {
             learner: !self.is_voter(),
             change: None,
             low_watermark: Offset::ZERO,
+            gap_offsets: 0,
             oldest_record_time: LogTime::ZERO,
             tiering: None,
             keys: KeyHorizon::default(),

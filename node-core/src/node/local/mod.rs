@@ -153,7 +153,9 @@ impl LocalReplica {
 
     /// Objects stay readable, and retention deletes them, after tiering has been turned off.
     pub(crate) fn uses_tiering(&self) -> bool {
-        self.assignment().retention.tiered || self.assignment().recovered || self.state_machine().remote().version() > 0
+        self.assignment().retention.tiered
+            || self.assignment().recovered_from.is_some()
+            || self.state_machine().remote().version() > 0
     }
 
     /// For calls that produce no effects; see [`Self::step`].
@@ -216,7 +218,7 @@ impl LocalReplica {
 
     /// Whether the partition still has to load its recovered history (T5).
     pub(crate) fn is_recovering(&self) -> bool {
-        self.assignment.recovered && self.state_machine.remote().version() == 0
+        self.assignment.recovered_from.is_some() && self.state_machine.remote().version() == 0
     }
 
     /// Whether the low watermark differs from that of the last view.

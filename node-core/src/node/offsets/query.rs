@@ -22,13 +22,15 @@ pub struct GroupLags {
 impl GroupLags {
     /// `None` unless the replica leads a topic that has groups and is not deleted.
     pub(crate) fn of(local: &LocalReplica, now: BootTime) -> Option<Self> {
-        let (state, assignment) = (local.state_machine(), local.assignment());
+        let state = local.state_machine();
+        let assignment = local.assignment();
         if !local.is_leader() || assignment.deleted || assignment.consumer_groups.is_empty() {
             return None;
         }
         let live = assignment.consumer_groups.iter().filter(|directive| !directive.deleted);
-        let lags =
-            live.map(|directive| (directive.group.clone(), state.offsets().lag(&directive.group, state.bounds())));
+        let gaps = state.remote().gaps();
+        let lag = |group| state.offsets().lag(group, state.bounds(), &gaps);
+        let lags = live.map(|directive| (directive.group.clone(), lag(&directive.group)));
         Some(Self { now: local.log_time(now), groups: lags.collect() })
     }
 }
@@ -45,17 +47,23 @@ pub(crate) enum OffsetsQuery {
 impl OffsetsQuery {
     /// `as_of` is the log time at which the read arrived.
     pub(crate) fn answer(&self, as_of: LogTime, local: &LocalReplica) -> Result<OffsetsResponse, Refusal> {
-        let (state, assignment) = (local.state_machine(), local.assignment());
-        let (store, log) = (state.offsets(), LogBounds { time: as_of, ..state.bounds() });
+        let state = local.state_machine();
+        let assignment = local.assignment();
+        let store = state.offsets();
+        let log = LogBounds { time: as_of, ..state.bounds() };
+        let gaps = state.remote().gaps();
         match self {
             Self::Describe(group, reset_epoch) if store.reset_epoch(group) < *reset_epoch => {
                 Err(refusal(OffsetsError::NotYetKnown, assignment, group.as_str()))
             }
             Self::Describe(group, _) => {
-                Ok(OffsetsResponse::Describe(store.describe(group, log), store.lag(group, log).oldest))
+                Ok(OffsetsResponse::Describe(store.describe(group, log, &gaps), store.lag(group, log, &gaps).oldest))
             }
             Self::Trace(offset) if !(log.low..log.high).contains(offset) => {
                 Err(OffsetsError::OutOfRange(*offset, log).refusal(refuse::subject(assignment)))
+            }
+            Self::Trace(offset) if gaps.contains(*offset) => {
+                Err(OffsetsError::InGap(*offset).refusal(refuse::subject(assignment)))
             }
             Self::Trace(offset) => Ok(OffsetsResponse::Trace(store.trace(*offset, &assignment.consumer_groups, log))),
         }

@@ -96,6 +96,7 @@ impl PartitionReplica {
             config_version: self.local.assignment().config_version,
             change: change_report(&self.local, now),
             low_watermark: state.low_watermark(),
+            gap_offsets: state.gap_offsets(),
             oldest_record_time: self.trimmer.oldest_record(),
             tiering: self.tiering.status(&self.local),
             keys: state.key_horizon(self.local.log_time(now)),

@@ -147,7 +147,7 @@ impl LogTrimmer {
         self.last_survey = Some(ctx.now);
         ctx.out.push(NodeEffect::SurveySegments {
             group: local.group(),
-            low_watermark: local.state_machine().low_watermark(),
+            low_watermark: local.state_machine().remote().skip_gap(local.state_machine().low_watermark()),
             upload_start: local.state_machine().upload_start(),
         });
     }

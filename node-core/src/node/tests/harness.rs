@@ -42,7 +42,7 @@ pub(super) fn assignment(node: u64) -> Assignment {
     Assignment {
         partition_count: 1,
         partitioner: quorate_proto::slot::Partitioner::Xxh3,
-        recovered: false,
+        recovered_from: None,
         group: GROUP,
         replica: ReplicaId(10 + node),
         topic: "default/orders".into(),

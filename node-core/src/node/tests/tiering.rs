@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_proto::control::{Assignment, Retention};
-use quorate_proto::ids::Offset;
+use quorate_proto::ids::{Offset, TopicId};
 use quorate_proto::internal::tiering_entry::Change;
 use quorate_proto::internal::{Extent, Manifest};
 use quorate_proto::refusal::Reason;
@@ -174,8 +174,11 @@ fn an_expired_object_is_deleted_only_after_a_manifest_without_it() {
 #[test]
 fn a_lost_page_expires_and_its_segments_are_swept() {
     let retention = Retention { bytes: Some(1_000), ..Retention::default() };
-    let mut cluster =
-        Cluster::hosting(&NodeLimits::default(), |id| Assignment { recovered: true, retention, ..assignment(id) });
+    let mut cluster = Cluster::hosting(&NodeLimits::default(), |id| Assignment {
+        recovered_from: Some(TopicId(77)),
+        retention,
+        ..assignment(id)
+    });
     cluster.elect(1);
     let page = |base| Extent { base, end: base + 10, bytes: 1_000, page_segments: 2, ..Extent::default() };
     let manifest = Manifest { end: 20, extents: vec![page(0), page(10)], ..Manifest::default() };
@@ -195,7 +198,10 @@ fn a_lost_page_expires_and_its_segments_are_swept() {
 
 #[test]
 fn a_recovered_partition_refuses_clients_until_its_history_is_loaded() {
-    let mut cluster = Cluster::hosting(&NodeLimits::default(), |id| Assignment { recovered: true, ..assignment(id) });
+    let mut cluster = Cluster::hosting(&NodeLimits::default(), |id| Assignment {
+        recovered_from: Some(TopicId(77)),
+        ..assignment(id)
+    });
     cluster.nodes.get_mut(&2).unwrap().auto_checkpoint = false;
     cluster.elect(1);
     let (publish, read) = (cluster.publish(1, batch(0, 0, 1)), cluster.read(1));
@@ -206,20 +212,22 @@ fn a_recovered_partition_refuses_clients_until_its_history_is_loaded() {
     let digest = Bytes::from(vec![7; 32]);
     let extent = Extent { base: 10, end: 30, digest: digest.clone(), ..Extent::default() };
     let manifest = Manifest { low_watermark: 10, end: 30, extents: vec![extent.clone()], ..Manifest::default() };
+    let resumed = manifest.resume_offset().get();
     let (id, TieringJob::Recover) = take_job(&mut cluster, 1) else { panic!("the recovery comes first") };
     finish(&mut cluster, 1, id, Ok(Some(Change::Recover(manifest))));
     let ticket = cluster.publish(1, batch(0, 0, 1));
     let sweep = take_over(&mut cluster, 1);
-    assert_eq!(cluster.receipt(1, ticket).base_offset, 30);
+    assert_eq!(cluster.receipt(1, ticket).base_offset, resumed);
     assert_eq!([ObjectName::RECOVERY, extent.name()].map(|name| sweep.is_garbage(name, |_| false)), [true, false]);
+    assert!(sweep.is_in_tail(&extent), "it is the newest object that is not local, in spite of the gap");
 
     // Node 2 has no checkpoint, so it replays the entry. Node 3 starts from its checkpoint.
-    for (id, start) in [(2, Some((Offset(30), digest))), (3, None)] {
+    for (id, start) in [(2, Some((Offset(resumed), digest))), (3, None)] {
         cluster.kill(id);
         cluster.restart(id);
         cluster.advance(500);
         let node = &cluster.nodes[&id];
         assert_eq!((node.view.recovering, &node.segments_start), (false, &start));
-        assert_eq!((cluster.offsets(id), cluster.digest(id)), (vec![(30, 31)], cluster.digest(1)));
+        assert_eq!((cluster.offsets(id), cluster.digest(id)), (vec![(resumed, resumed + 1)], cluster.digest(1)));
     }
 }

@@ -62,7 +62,7 @@ impl Sweep {
     /// object's records. If the newest object that is not local is gone, this leader may be using the wrong store.
     #[must_use]
     pub fn is_in_tail(&self, extent: &Extent) -> bool {
-        extent.end >= self.log.local_start().get()
+        self.log.skip_gap(Offset(extent.end)) >= self.log.local_start()
     }
 
     /// Whether an object may be deleted. `in_page` says whether the given page of the log lists it.

@@ -195,7 +195,8 @@ impl Planner {
 /// The next run of segments to fold. The oldest segments stay in the list, because retention needs their ages.
 fn foldable(extents: &[Extent], page_segments: usize) -> Option<&[Extent]> {
     let first = extents.iter().rposition(Extent::is_page).map_or(page_segments, |page| page + 1);
-    extents.get(first..first + page_segments)
+    // A page has no gaps, so a shorter run before a gap stays in the list too.
+    extents.get(first..)?.chunk_by(|left, right| left.end == right.base).find_map(|run| run.get(..page_segments))
 }
 
 /// The objects of `old` that have expired, or are pages that were unfolded.
@@ -227,5 +228,19 @@ fn manifest(local: &LocalReplica, now: BootTime) -> Manifest {
         groups: state.offsets().committed(),
         written_at_us: local.log_time(now).max(state.log_time()).0,
         high_watermark: state.high_watermark().get(),
+        gaps: state.remote().gaps().to_wire(),
+        origin_id: assignment.recovered_from.unwrap_or(assignment.topic_id).to_bytes().to_vec().into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_never_spans_a_gap() {
+        let extents = [0, 1, 2, 50, 51].map(|base| Extent { base, end: base + 1, ..Extent::default() });
+        assert_eq!(foldable(&extents[..4], 2), None);
+        assert_eq!(foldable(&extents, 2), Some(&extents[3..]));
     }
 }

@@ -37,6 +37,9 @@ pub enum OffsetsError {
     /// The offset is not in the log.
     #[error("{0} is out of range: the log starts at {low} and ends at {high}", low = .1.low.get(), high = .1.high.get())]
     OutOfRange(Offset, LogBounds),
+    /// The offset is between the watermarks, but has no record (protocol R3).
+    #[error("no record has {0}: it is in a gap that a recovery has left")]
+    InGap(Offset),
     /// A limit would be exceeded: what it counts, and its value.
     #[error("too many {0}: the limit is {1}")]
     Limit(&'static str, usize),
@@ -59,6 +62,7 @@ impl OffsetsError {
             Self::NotYetKnown | Self::DeadLetterPending => (Reason::Busy, "retry after the given delay"),
             Self::NoOffset => (Reason::NoOffset, "choose a start position, or run `quorate group reset`"),
             Self::OutOfRange(..) => (Reason::OffsetOutOfRange, "use an offset within the log"),
+            Self::InGap(_) => (Reason::OffsetOutOfRange, "if a record had this offset before the recovery, it is lost"),
             Self::Limit(..) => (Reason::LimitExceeded, "send less, or settle older records first"),
             Self::Invalid(_) => (Reason::InvalidArgument, "correct the request"),
             Self::Name(bad) => {

@@ -16,7 +16,7 @@ mod progress;
 
 use std::collections::BTreeMap;
 
-use quorate_proto::groups::{GroupDirective, GroupName};
+use quorate_proto::groups::{GroupDirective, GroupName, OffsetSet};
 use quorate_proto::ids::{GroupEpoch, Offset};
 use quorate_proto::internal::offsets_operation::Kind;
 use quorate_proto::internal::{CommittedOffset, OffsetsOperation, OffsetsState};
@@ -197,15 +197,15 @@ impl OffsetStore {
         Ok(group.progress().commit_response(log))
     }
 
-    /// The group's lag. Without an offset, all retained records count.
+    /// The group's lag. Without an offset, all retained records count. The offsets in `gaps` never do.
     #[must_use]
-    pub fn lag(&self, group: &GroupName, log: LogBounds) -> Lag {
-        self.groups.get(group).map_or_else(|| Progress::default().lag(log), |group| group.progress().lag(log))
+    pub fn lag(&self, group: &GroupName, log: LogBounds, gaps: &OffsetSet) -> Lag {
+        self.groups.get(group).map_or(&Progress::default(), GroupState::progress).lag(log, gaps)
     }
 
     /// The group's state. `oldest_unacked_us` is not set, because the state machine holds no records.
     #[must_use]
-    pub fn describe(&self, name: &GroupName, log: LogBounds) -> v1::DescribeOffsetsResponse {
+    pub fn describe(&self, name: &GroupName, log: LogBounds, gaps: &OffsetSet) -> v1::DescribeOffsetsResponse {
         let group = self.groups.get(name);
         v1::DescribeOffsetsResponse {
             progress: Some(group.map(|group| group.progress().to_wire()).unwrap_or_default()),
@@ -213,7 +213,9 @@ impl OffsetStore {
             member: group.map(|group| group.member().to_owned()).unwrap_or_default(),
             low_watermark: log.low.get(),
             high_watermark: log.high.get(),
-            lag: self.lag(name, log).records,
+            readable_end: log.high.get(),
+            gaps: gaps.to_wire(),
+            lag: self.lag(name, log, gaps).records,
             oldest_unacked_us: 0,
             as_of_us: log.time.0,
         }

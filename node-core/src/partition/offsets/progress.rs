@@ -235,10 +235,12 @@ impl Progress {
         self.offset.map(|offset| self.requeued.first().map_or(offset, |requeued| offset.min(*requeued)))
     }
 
-    pub(super) fn lag(&self, log: LogBounds) -> Lag {
+    pub(super) fn lag(&self, log: LogBounds, gaps: &OffsetSet) -> Lag {
         let offset = self.offset.unwrap_or(log.low);
-        let behind = log.high.get().saturating_sub(offset.get()).saturating_sub(self.acked.count());
-        let next = Some(self.acked.first_missing_from(offset.max(log.low))).filter(|next| *next < log.high);
+        let mut done = self.acked.clone();
+        gaps.ranges().for_each(|gap| done.insert_range(gap));
+        let behind = done.count_missing_in(offset..log.high);
+        let next = Some(done.first_missing_from(offset.max(log.low))).filter(|next| *next < log.high);
         let oldest = self.requeued.range(log.low..).next().copied().into_iter().chain(next).min();
         Lag { records: behind + self.requeued.len() as u64, oldest }
     }
@@ -280,7 +282,7 @@ impl Progress {
         Some(CommittedOffset { group, offset: self.offset?.get(), settled, requeued })
     }
 
-    /// The progress in a recovered log. The offsets beyond its end will be given to new records, so they are cut off.
+    /// The progress in a recovered log. It may reach into the gap, but not to the offsets that new records will get.
     pub(super) fn from_committed(committed: &CommittedOffset, log: LogBounds) -> Self {
         let mut acked = OffsetSet::from_wire(&committed.settled);
         acked.remove_range(log.high..Offset(u64::MAX));

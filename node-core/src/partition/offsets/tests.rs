@@ -57,7 +57,7 @@ impl Fixture {
     }
 
     fn progress(&self) -> v1::Progress {
-        self.store.describe(&name(), self.log).progress.unwrap()
+        self.store.describe(&name(), self.log, &OffsetSet::default()).progress.unwrap()
     }
 
     fn trace(&self, offset: u64) -> v1::GroupTrace {
@@ -110,7 +110,10 @@ fn reset(epoch: u64, offset: Option<u64>, undoes: u64) -> GroupDirective {
 fn the_committed_offset_stops_at_the_first_unacknowledged_record() {
     let mut f = Fixture::new();
     assert_eq!(f.commit(acks(5, [(0, 2), (3, 10)])), Ok(Some(2)));
-    assert_eq!(f.store.lag(&name(), f.log), Lag { records: 100_000 - 9, oldest: Some(Offset(2)) });
+    assert_eq!(
+        f.store.lag(&name(), f.log, &OffsetSet::default()),
+        Lag { records: 100_000 - 9, oldest: Some(Offset(2)) }
+    );
     assert_eq!(f.commit(acks(5, [(2, 3)])), Ok(Some(10)));
     assert_eq!(f.progress().acked, []);
 }
@@ -161,7 +164,7 @@ fn bad_offsets_are_refused() {
     }
     assert!(matches!(f.commit(acks(5, [(4, 4)])), Err(OffsetsError::Invalid(_))));
     assert_eq!(f.progress().offset, Some(0), "retention does not move the offset");
-    assert_eq!(f.store.lag(&name(), f.log).oldest, Some(Offset(10)));
+    assert_eq!(f.store.lag(&name(), f.log, &OffsetSet::default()).oldest, Some(Offset(10)));
     f.direct(&reset(6, None, 0));
     f.claim(7, 6, "a").unwrap();
     assert_eq!(f.commit(acks(7, [(10, 11)])), Err(OffsetsError::NoOffset));
@@ -361,7 +364,7 @@ proptest! {
             .unwrap();
             let progress = f.progress();
             prop_assert_eq!(progress.offset, (0..).find(|offset| !acked.contains(offset)));
-            prop_assert_eq!(f.store.lag(&name(), f.log).records, 100_000 - acked.len() as u64);
+            prop_assert_eq!(f.store.lag(&name(), f.log, &OffsetSet::default()).records, 100_000 - acked.len() as u64);
             let counted = progress.delivered.iter().flat_map(|range| range.start..range.end);
             let mut remembered = counted.chain(progress.retries.iter().map(|retry| retry.offset));
             prop_assert!(remembered.all(|offset| !acked.contains(&offset)));

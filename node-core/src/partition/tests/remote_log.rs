@@ -2,11 +2,16 @@
 
 use quorate_proto::entry::KeyToResolve;
 use quorate_proto::hash::key_hash;
+use quorate_proto::internal::offsets_operation::Kind;
 use quorate_proto::internal::tiering_entry::Change;
-use quorate_proto::internal::{CommittedOffset, Extent, Manifest, Page};
-use quorate_proto::tiering::JobId;
+use quorate_proto::internal::{CommittedOffset, Extent, Manifest, OffsetsOperation, Page};
+use quorate_proto::tiering::{JobId, RECOVERY_GAP};
+use quorate_proto::v1;
 
 use super::*;
+
+/// The first offset after a recovery from [`manifest`].
+const RESUMED: u64 = 45 + RECOVERY_GAP;
 
 fn segment(base: u64, end: u64) -> Extent {
     Extent { base, end, bytes: 100, last_time_us: T0, digest: Bytes::from(vec![7; 32]), ..Extent::default() }
@@ -98,19 +103,67 @@ fn a_page_replaces_its_segments_until_retention_reaches_it() {
 }
 
 #[test]
-fn a_recovered_partition_continues_the_offsets_the_digest_and_the_groups() {
+fn a_recovered_partition_continues_the_digest_and_the_groups_after_a_gap() {
     let mut state = partition();
     let applied = change(&mut state, Change::Recover(manifest()));
-    assert_eq!((applied.recovered_to, applied.entry.digest.to_bytes()), (Some(Offset(30)), segment(20, 30).digest));
+    assert_eq!(
+        (applied.recovered_to, applied.entry.digest.to_bytes()),
+        (Some(Offset(RESUMED)), segment(20, 30).digest)
+    );
     for mut state in [restored(&state), state] {
-        assert_eq!((state.low_watermark(), state.remote().local_start()), (Offset(15), Offset(30)));
-        assert_eq!(state.offsets().committed(), committed([("ahead", 30), ("behind", 17)]));
-        assert_eq!(publish(&mut state, (1, 0, 0), &[plain("a")]).unwrap().base_offset, 30);
+        assert_eq!((state.low_watermark(), state.remote().local_start()), (Offset(15), Offset(RESUMED)));
+        assert_eq!(state.offsets().committed(), committed([("ahead", 44), ("behind", 17)]));
+        assert_eq!(publish(&mut state, (1, 0, 0), &[plain("a")]).unwrap().base_offset, RESUMED);
     }
 }
 
 #[test]
-fn settled_dead_letters_and_requeued_records_are_recovered_up_to_the_end() {
+fn a_gap_is_no_lag_and_cannot_be_requeued() {
+    let mut state = partition();
+    change(&mut state, Change::Recover(manifest()));
+    let lag = |state: &Partition, group: &str| {
+        let Lag { records, oldest } =
+            state.offsets().lag(&group.parse().unwrap(), state.bounds(), &state.remote().gaps());
+        (records, oldest.map(Offset::get))
+    };
+    assert_eq!(["ahead", "behind", "new"].map(|name| lag(&state, name)), [(0, None), (13, Some(17)), (15, Some(15))]);
+    assert_eq!(state.gap_offsets(), RESUMED - 30);
+
+    let requeue = v1::RequeueRequest { group: "ahead".into(), offset: 35, ..Default::default() };
+    let operation = OffsetsOperation { kind: Some(Kind::Requeue(requeue)), ..Default::default() };
+    assert_eq!(state.apply_offsets(&operation), Err(OffsetsError::InGap(Offset(35))));
+
+    publish(&mut state, (1, 0, 0), &[plain("a"), plain("b")]).unwrap();
+    assert_eq!(lag(&state, "ahead"), (2, Some(RESUMED)));
+    trim(&mut state, RESUMED + 1);
+    assert_eq!((lag(&restored(&state), "behind"), state.gap_offsets()), ((15, Some(RESUMED + 1)), 0));
+}
+
+#[test]
+fn uploads_continue_after_a_gap_even_if_the_recovered_objects_have_expired() {
+    for low in [15, 30] {
+        let mut state = partition();
+        change(&mut state, Change::Recover(manifest()));
+        publish(&mut state, (1, 0, 0), &[plain("a")]).unwrap();
+        trim(&mut state, low);
+        assert_eq!(state.upload_start(), Offset(RESUMED));
+        change(&mut state, Change::Append(segment(RESUMED, RESUMED + 1)));
+        assert_eq!(state.remote().end(), Some(Offset(RESUMED + 1)));
+    }
+}
+
+#[test]
+fn a_second_recovery_keeps_the_first_gap_and_skips_all_known_offsets() {
+    let extents = vec![segment(10, 30), segment(100, 110)];
+    let gaps = vec![v1::OffsetRange { start: 30, end: 100 }];
+    let mut state = partition();
+    change(&mut state, Change::Recover(Manifest { end: 110, high_watermark: 500, extents, gaps, ..manifest() }));
+    let gaps: Vec<_> = state.remote().gaps().ranges().collect();
+    assert_eq!(gaps, [Offset(30)..Offset(100), Offset(110)..Offset(500 + RECOVERY_GAP)]);
+}
+
+#[test]
+fn settled_dead_letters_and_requeued_records_are_recovered_above_the_low_watermark() {
     let groups = |acked_end, requeued| {
         let settled = vec![quorate_proto::v1::OffsetRange { start: 20, end: acked_end }];
         let cursor = quorate_proto::groups::GroupName::DEAD_LETTER_CURSOR.to_owned();
@@ -118,7 +171,7 @@ fn settled_dead_letters_and_requeued_records_are_recovered_up_to_the_end() {
     };
     let mut state = partition();
     change(&mut state, Change::Recover(Manifest { groups: groups(40, vec![3, 16, 35]), ..manifest() }));
-    assert_eq!(restored(&state).offsets().committed(), groups(30, vec![16]));
+    assert_eq!(restored(&state).offsets().committed(), groups(40, vec![16, 35]));
 }
 
 #[test]
@@ -140,7 +193,7 @@ fn a_key_from_before_the_recovery_counts_as_evicted() {
 fn only_an_unused_partition_is_recovered_and_only_from_a_complete_manifest() {
     let mut state = partition();
     assert_eq!(change(&mut state, Change::Recover(Manifest { end: 31, ..manifest() })).recovered_to, None);
-    assert_eq!(change(&mut state, Change::Recover(Manifest::default())).recovered_to, Some(Offset::ZERO));
+    assert_eq!(change(&mut state, Change::Recover(Manifest::default())).recovered_to, Some(Offset(RECOVERY_GAP)));
     assert_eq!(change(&mut state, Change::Recover(manifest())).recovered_to, None, "it is recovered already");
     let mut used = partition();
     publish(&mut used, (1, 0, 0), &[plain("a")]).unwrap();

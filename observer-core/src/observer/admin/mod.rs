@@ -69,17 +69,8 @@ impl AdminHandler<'_> {
             AdminRequest::Idempotent { operation, request } => {
                 self.dispatch(ctx, AdminCall { operation, ..call }, *request)
             }
-            AdminRequest::CreateTopic {
-                name,
-                partitions,
-                operation,
-                topic_id,
-                retention,
-                partitioner,
-                recovered_groups,
-            } => {
-                let topic =
-                    topics::NewTopic { name, id: topic_id, partitions, retention, partitioner, recovered_groups };
+            AdminRequest::CreateTopic { name, partitions, operation, topic_id, retention, partitioner, recovery } => {
+                let topic = topics::NewTopic { name, id: topic_id, partitions, retention, partitioner, recovery };
                 topics::create(ctx, call_with(operation), self.disk, self.sessions, topic)
             }
             AdminRequest::AlterTopic { name, change, operation } => {

@@ -7,11 +7,11 @@ use quorate_consensus::directory::{
     place_partitions, replicas_per_node, CommandKind, Deletion, Directory, Topic, TopicCommand, MAX_PARTITIONS,
 };
 use quorate_proto::control::{KeyWindowLimits, Retention, RetentionChange};
-use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{NodeId, RaftGroupId, TopicId};
 use quorate_proto::limits::{KEYS_MIN_FLOOR, NODE_KEYS_MAX};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::slot::Partitioner;
+use quorate_proto::tiering::Recovery;
 use quorate_proto::time::{BootTime, LogTime};
 
 use super::feature_level;
@@ -32,7 +32,7 @@ pub struct NewTopic {
     pub partitions: u32,
     pub retention: Retention,
     pub partitioner: Partitioner,
-    pub recovered_groups: Option<Vec<GroupName>>,
+    pub recovery: Option<Recovery>,
 }
 
 /// The preview of a topic's deletion.
@@ -64,7 +64,7 @@ pub fn create(
     call: AdminCall,
     disk: &DiskHealth,
     sessions: &Sessions,
-    NewTopic { name, id, partitions, retention, partitioner, recovered_groups }: NewTopic,
+    NewTopic { name, id, partitions, retention, partitioner, recovery }: NewTopic,
 ) -> Result<(), Refusal> {
     let subject = subject(&name);
     ctx.ensure_leading(&subject)?;
@@ -75,7 +75,7 @@ pub fn create(
         return Err(Refusal::new(Reason::InvalidArgument, what, subject, "choose a count in that range"));
     }
     // A recovered topic keeps its settings. They include unused local limits if tiering was turned off.
-    if !retention.tiered && !retention.local().is_unlimited() && recovered_groups.is_none() {
+    if !retention.tiered && !retention.local().is_unlimited() && recovery.is_none() {
         return Err(not_tiered(&name));
     }
     // A retry or a name conflict is decided when the command is applied, and needs no live nodes.
@@ -95,7 +95,7 @@ pub fn create(
     };
     feature_level::finalize_before_first_topic(ctx);
     let command =
-        CommandKind::CreateTopic { name, topic: id, partitions: placements, retention, partitioner, recovered_groups };
+        CommandKind::CreateTopic { name, topic: id, partitions: placements, retention, partitioner, recovery };
     ctx.propose_admin(call, command, &subject)
 }
 
@@ -170,7 +170,7 @@ fn host_names<'a>(directory: &'a Directory, topic: &Topic) -> Vec<&'a str> {
 fn reported_records(state: &SharedState, group: RaftGroupId) -> Option<u64> {
     let (node, lease) = state.directory().leader_of(group)?;
     let report = &state.view.report(state.directory(), group, lease.replica, node)?.report;
-    Some(report.high_watermark.get().saturating_sub(report.low_watermark.get()))
+    Some(report.records())
 }
 
 /// Checks that the nodes have the memory and disk space to raise each replica's idempotency window from `old_keys` to

@@ -13,12 +13,12 @@ pub fn describe(request: &AdminRequest) -> AuditRecord {
     let none = String::new;
     let (operation, subject, arguments) = match request {
         AdminRequest::Idempotent { request, .. } => return describe(request),
-        AdminRequest::CreateTopic { name, partitions, retention, partitioner, recovered_groups, .. } => {
+        AdminRequest::CreateTopic { name, partitions, retention, partitioner, recovery, .. } => {
             let settings = RetentionChange::from(Some((*retention).into()));
             let hash = (*partitioner != Partitioner::default()).then(|| format!("--partitioner {partitioner} "));
             let hash = hash.unwrap_or_default();
             let arguments = format!("--partitions {partitions} {hash}{}", describe_settings(&settings));
-            let operation = if recovered_groups.is_some() { "topic recover" } else { "topic create" };
+            let operation = if recovery.is_some() { "topic recover" } else { "topic create" };
             (operation, name.clone(), arguments.trim_end().to_owned())
         }
         AdminRequest::AlterTopic { name, change, .. } => ("topic alter", name.clone(), describe_settings(change)),

@@ -59,10 +59,11 @@ fn a_topic_is_deleted_by_a_plan_and_audited() {
 #[test]
 fn only_a_recovered_topic_may_have_a_local_limit_without_tiering() {
     let mut cluster = TestCluster::serving(1);
-    for (id, recovered_groups, expected) in [(51, None, Err(Reason::InvalidArgument)), (52, Some(Vec::new()), Ok(()))] {
+    let recovery = quorate_proto::tiering::Recovery { origin: TopicId(77), groups: Vec::new() };
+    for (id, recovery, expected) in [(51, None, Err(Reason::InvalidArgument)), (52, Some(recovery), Ok(()))] {
         let ticket = cluster.send_admin(&AdminRequest::CreateTopic {
             partitioner: Default::default(),
-            recovered_groups,
+            recovery,
             name: "default/ledger".to_owned(),
             partitions: 1,
             operation: OperationId(id),
@@ -82,7 +83,7 @@ fn create_wide(
 ) -> Result<(), quorate_proto::refusal::Refusal> {
     let ticket = cluster.send_admin(&AdminRequest::CreateTopic {
         partitioner: Default::default(),
-        recovered_groups: None,
+        recovery: None,
         name: "default/wide".to_owned(),
         partitions: 300,
         operation: OperationId(operation),

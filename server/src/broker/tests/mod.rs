@@ -70,7 +70,7 @@ fn node_with(limits: ClientLimits) -> Node {
     let assignment = Assignment {
         partition_count: 1,
         partitioner: quorate_proto::slot::Partitioner::Xxh3,
-        recovered: false,
+        recovered_from: None,
         group: RaftGroupId(5),
         replica: ReplicaId(1),
         topic: "default/orders".into(),

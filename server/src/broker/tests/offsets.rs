@@ -16,7 +16,8 @@ async fn latest(node: &Node, term: Term) -> Result<ListedOffset, Refusal> {
 async fn the_latest_offset_needs_a_read_index_in_the_current_term() {
     let node = node();
     node.lead(4);
-    assert_eq!(latest(&node, Term(3)).await.unwrap(), ListedOffset { offset: Offset(3), term: Term(3) });
+    let ListedOffset { offset, term, readable_end, .. } = latest(&node, Term(3)).await.unwrap();
+    assert_eq!((offset, term, readable_end), (Offset(3), Term(3), Offset(3)));
     assert_eq!(latest(&node, Term(2)).await.unwrap_err().reason, Reason::Fenced);
 }
 

@@ -55,7 +55,8 @@ impl History {
         self.reads.entry(group).or_default().push(read);
     }
 
-    /// Checks one partition. `log` holds every applied record; `append` returns the start and end of its operation.
+    /// Checks one partition. `log` holds every applied record, from the offset `first` on. `append` returns the start and
+    /// end of a record's operation.
     ///
     /// # Errors
     /// The history is not linearizable.
@@ -63,6 +64,7 @@ impl History {
         &self,
         now: Instant,
         group: RaftGroupId,
+        first: Offset,
         log: &BTreeMap<Offset, Bytes>,
         append: impl Fn(Offset, &Bytes) -> Append,
     ) -> Result<(), Violation> {
@@ -71,7 +73,7 @@ impl History {
         reads.sort_by_key(|read| (read.end, read.began));
         let mut reads = reads.into_iter().peekable();
         let mut latest = (Instant::default(), String::new());
-        let mut next = Offset::ZERO;
+        let mut next = first;
         loop {
             while let Some(read) = reads.next_if(|read| read.end == next) {
                 if read.ended < latest.0 {
@@ -118,7 +120,7 @@ mod tests {
             let (began, ended) = appends[usize::try_from(offset.0).expect("small")];
             Append { began: Instant(began), ended: ended.map(Instant) }
         };
-        history.check(Instant(99), G, &log, at).is_ok()
+        history.check(Instant(99), G, Offset::ZERO, &log, at).is_ok()
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub const MANIFEST: &str = "the newest manifest is complete";
 pub const WRITTEN_ONCE: &str = "no object is overwritten";
 /// Checker name: uploads or deletions are outstanding at the end of a run.
 pub const CATCHES_UP: &str = "the bucket catches up";
+/// Checker name: a recovered partition has given a new record the offset of a lost one (protocol T5).
+pub const NOT_REUSED: &str = "lost offsets are not reused";
 
 /// What has been committed and written so far.
 #[derive(Debug, Default)]
@@ -111,6 +113,22 @@ pub fn check_replica(
     }
     let what = format!("{group} {reached} is not uploaded, and {node} has only {local:?} of {retained:?}");
     Err(Violation::new(READABLE, now, what))
+}
+
+/// Checks the `local` offsets of a recovered partition, whose lost cluster had records up to `lost_end`.
+///
+/// # Errors
+/// A new record has the offset of a lost one.
+pub fn check_not_reused(
+    now: Instant,
+    (group, node): (RaftGroupId, NodeId),
+    lost_end: Offset,
+    local: &Range<Offset>,
+) -> Result<(), Violation> {
+    if local.is_empty() || local.start >= lost_end {
+        return Ok(());
+    }
+    Err(Violation::new(NOT_REUSED, now, format!("{node} has {local:?} of {group}, which lost all below {lost_end}")))
 }
 
 /// Checks the folder of a partition that has been idle, with a healthy store, against its leader's state.

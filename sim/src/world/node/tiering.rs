@@ -7,10 +7,10 @@ use std::time::Duration;
 use quorate_node_core::node::tiering::{JobFailure, JobResult, TieringJob};
 use quorate_node_core::node::NodeEvent;
 use quorate_node_core::partition::RemoteLog;
-use quorate_proto::ids::{Incarnation, NodeId, Offset, RaftGroupId};
+use quorate_proto::ids::{Incarnation, NodeId, Offset, RaftGroupId, TopicId};
 use quorate_proto::internal::tiering_entry::Change;
-use quorate_proto::internal::{Extent, Page};
-use quorate_proto::tiering::{JobId, ObjectName};
+use quorate_proto::internal::{Extent, Manifest, Page};
+use quorate_proto::tiering::{JobId, ObjectName, Recovery, RECOVERY_GAP};
 
 use crate::checker::durability::tiered_records;
 use crate::model::object_store::{Folder, Object, StoreFault};
@@ -21,10 +21,28 @@ use crate::world::{Event, World};
 /// A new leader has written its manifest and swept the folder within this time.
 const TAKEOVER_TIME: Duration = Duration::from_secs(1);
 
+/// The lost cluster of a recovered topic had uploaded nothing. Its manifest knows of this many records, and it went on.
+const LOST_IN_MANIFEST: u64 = 20;
+const LOST_END: Offset = Offset(1_000_000);
+
 impl World {
     /// Returns true if the run's topic is recovered from the bucket.
-    pub(crate) fn is_recovered(&self) -> bool {
+    fn is_recovered(&self) -> bool {
         self.plan.tiering.as_ref().is_some_and(|tiering| tiering.recover_at.is_some())
+    }
+
+    /// What makes the run's topic a recovered one, if it is.
+    pub(crate) fn recovery(&self) -> Option<Recovery> {
+        self.is_recovered().then(|| Recovery { origin: TopicId(1), groups: Vec::new() })
+    }
+
+    /// The offset of each partition's first record.
+    pub(crate) fn first_offset(&self) -> Offset {
+        if self.is_recovered() {
+            Offset(LOST_IN_MANIFEST + RECOVERY_GAP)
+        } else {
+            Offset::ZERO
+        }
     }
 
     pub(crate) fn set_up_tiering(&mut self) {
@@ -37,7 +55,8 @@ impl World {
     fn folder(&mut self, group: RaftGroupId) -> &mut Folder {
         let is_recovered = self.is_recovered();
         self.store.folders.entry(group).or_insert_with(|| {
-            let manifest = is_recovered.then(|| (ObjectName::RECOVERY, Object::Manifest(Box::default())));
+            let empty = Manifest { high_watermark: LOST_IN_MANIFEST, ..Manifest::default() };
+            let manifest = is_recovered.then(|| (ObjectName::RECOVERY, Object::Manifest(Box::new(empty))));
             Folder { objects: manifest.into_iter().collect() }
         })
     }
@@ -168,8 +187,12 @@ impl World {
             // A snapshot that is being installed is ahead of the state machine.
             let range = process.core.applied_range(*group).filter(|(applied, ..)| *applied >= files.snapshot_index);
             let Some((_, low, high)) = range else { return Ok(()) };
-            let remote = process.remote_logs.get(group).map(RemoteLog::extents).unwrap_or_default();
-            tiered_records::check_replica(self.now, (*group, id), low..high, remote, files.offsets())
+            if self.is_recovered() {
+                tiered_records::check_not_reused(self.now, (*group, id), LOST_END, &files.offsets())?;
+            }
+            let remote = process.remote_logs.get(group).cloned().unwrap_or_default();
+            let retained = remote.skip_gap(low)..high;
+            tiered_records::check_replica(self.now, (*group, id), retained, remote.extents(), files.offsets())
         });
         self.check(result);
     }

@@ -93,7 +93,7 @@ impl World {
             return;
         };
         let lowest = routes.partitions.keys().next().copied().unwrap_or_default();
-        self.application.takeovers.insert(lowest, Takeover::begin(named_producer(routes.id, PRODUCER_NAME)));
+        self.application.takeovers.insert(lowest, Takeover::begin(named_producer(routes.origin_id, PRODUCER_NAME)));
         self.send_takeover(start, lowest);
     }
 

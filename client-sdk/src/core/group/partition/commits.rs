@@ -1,5 +1,6 @@
 //! The commit pipeline (protocol G2). One commit is in flight, and what happens meanwhile goes into the next.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use quorate_proto::groups::{OffsetSet, ACKED_RANGES_MAX, RETRIES_MAX};
@@ -144,6 +145,13 @@ impl Commits {
         self.open.ticket(cx)
     }
 
+    /// Acknowledges offsets that have no records. No operation waits for that.
+    pub fn ack_gap(&mut self, now: BootTime, gap: Range<Offset>, retries: usize) {
+        self.open.acks.insert_range(gap);
+        self.open.freed_retries += retries;
+        self.open.due_by(now);
+    }
+
     /// Returns `None` if the record needs an entry in `Progress.retries` and none is free.
     pub fn nack(&mut self, cx: &mut Context, nack: v1::Nack, has_retry: bool) -> Option<Ticket> {
         if !has_retry {
@@ -252,7 +260,7 @@ impl Commits {
         self.open.metadata = self.open.metadata.take().or(batch.metadata.take());
         self.open.freed_retries += batch.freed_retries;
         self.open.tickets.append(&mut batch.tickets);
-        if !self.open.tickets.is_empty() || !self.open.delivered.is_empty() {
+        if !self.open.tickets.is_empty() || !self.open.delivered.is_empty() || !self.open.acks.is_empty() {
             self.open.due_by(cx.now);
         }
         std::mem::take(&mut batch.new_retries)

@@ -1,5 +1,6 @@
 //! [`Partition`]: routes the events of one owned partition to its parts.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use quorate_proto::groups::{truncate, ACKED_RANGES_MAX, FAILURES_MAX, FAILURE_REASON_MAX, METADATA_MAX};
@@ -10,6 +11,7 @@ use quorate_proto::v1;
 
 use super::commits::{Commits, FAILED_MAX};
 use super::dead_letters::DeadLetters;
+use super::prefetch::Fetched;
 use super::reader::{Read, Reader};
 use super::seeks::Seeks;
 use super::stall::Stall;
@@ -280,9 +282,13 @@ impl Partition {
                         self.hold(cx, unacked, retry);
                         continue;
                     }
+                    Read::Gap { offsets, retries } => {
+                        self.cross_gap(cx, offsets, retries);
+                        continue;
+                    }
                     Read::Deleted { offset, has_retry } => {
                         self.commits.ack(cx, offset, true, has_retry);
-                        let what = format!("retention has deleted the requeued record at {offset}");
+                        let what = format!("the requeued record at {offset} is no longer in the log");
                         let action = "publish it again from its dead letter; the other records are not affected";
                         return Some(Err(cx.refusal(self.number(), Reason::OffsetOutOfRange, what, action)));
                     }
@@ -321,6 +327,16 @@ impl Partition {
             return Some(Ok(Delivery { unacked, epoch: GroupEpoch(self.grant.epoch), seeks: self.seek_count }));
         }
         None
+    }
+
+    /// Acknowledges a gap, because the committed offset would otherwise stop there (protocol G2).
+    fn cross_gap(&mut self, cx: &Context, gap: Range<Offset>, retries: usize) {
+        if gap.start < self.count_first_below {
+            // That bound stands for a number of records, and the one that crashes its consumers may follow the gap.
+            let extended = self.count_first_below.get().saturating_add(gap.end.get() - gap.start.get());
+            self.count_first_below = Offset(extended).min(self.high_watermark);
+        }
+        self.commits.ack_gap(cx.now, gap, retries);
     }
 
     /// Holds a record that has just been read. `retry` is what an earlier owner stored about it.
@@ -448,9 +464,9 @@ impl Partition {
             Ok(Response::Claim(claim)) => self.on_claim(cx, claim),
             Ok(Response::Commit(commit)) => self.on_commit(cx, &commit),
             Ok(Response::ListOffset(offset)) => self.seeks.on_lookup(offset),
-            Ok(Response::Fetch { batches, high_watermark }) => {
+            Ok(Response::Fetch { batches, next_offset, high_watermark }) => {
                 self.high_watermark = self.high_watermark.max(high_watermark);
-                self.reader.on_response(cx, id, Ok((batches, high_watermark)));
+                self.reader.on_response(cx, id, Ok(Fetched { batches, next_offset, high_watermark }));
             }
             Ok(Response::DeadLetter) => self.on_dead_letter(cx, id, None),
             Err(cause) if self.dead_letters.is_waiting_for(id) => self.on_dead_letter(cx, id, Some(cause)),

@@ -4,6 +4,7 @@
 //! discarded and fetched again later, with a reservation.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use quorate_proto::batch::StoredBatchView;
 use quorate_proto::groups::OffsetSet;
@@ -20,16 +21,31 @@ const CHUNKS_MAX: usize = 2;
 const FETCH_BYTES_MIN: u32 = 16 << 10;
 const FETCH_BYTES_MAX: u32 = 2 << 20;
 
+/// The fields of `Response::Fetch`.
+#[derive(Debug)]
+pub(super) struct Fetched {
+    pub batches: Vec<StoredBatchView>,
+    pub next_offset: Offset,
+    pub high_watermark: Offset,
+}
+
+/// What comes next in the log.
+#[derive(Debug)]
+pub(super) enum Next {
+    Record(ConsumerRecord),
+    /// These offsets have no records (protocol R3).
+    Gap(Range<Offset>),
+}
+
 #[derive(Debug)]
 struct Chunk {
     records: ChunkCursor,
-    end: Offset,
     bytes: usize,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Prefetch {
-    /// The offset after the last record that was read.
+    /// The offset after the last record or gap that was read.
     position: Offset,
     chunks: VecDeque<Chunk>,
     bytes: usize,
@@ -58,7 +74,8 @@ impl Prefetch {
     pub fn fetch(&mut self, cx: &mut Context, partition: PartitionNo, acked: &OffsetSet) {
         let has_capacity = self.chunks.len() < CHUNKS_MAX && self.bytes < cx.memory.share && cx.memory.can_fetch();
         if self.request.is_none() && self.failure.is_none() && has_capacity {
-            let offset = acked.first_missing_from(self.chunks.back().map_or(self.position, |chunk| chunk.end));
+            let fetched_end = self.chunks.back().map_or(self.position, |chunk| chunk.records.unread().end);
+            let offset = acked.first_missing_from(fetched_end);
             let share = u32::try_from(cx.memory.share / CHUNKS_MAX).unwrap_or(u32::MAX);
             let max_bytes = share.clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX);
             cx.memory.reserved += self.expected_bytes;
@@ -66,44 +83,41 @@ impl Prefetch {
         }
     }
 
-    pub fn on_response(&mut self, cx: &mut Context, response: Result<(Vec<StoredBatchView>, Offset), Refusal>) {
+    pub fn on_response(&mut self, cx: &mut Context, response: Result<Fetched, Refusal>) {
         let Some((id, from)) = self.request.take() else { return };
         cx.memory.reserved -= std::mem::take(&mut self.expected_bytes);
-        let (batches, high_watermark) = match response {
+        let Fetched { batches, next_offset, high_watermark } = match response {
             Ok(fetched) => fetched,
             Err(failure) => return self.failure = Some(failure),
         };
-        let Some(end) = batches.last().map(StoredBatchView::end_offset).filter(|end| *end > from) else { return };
+        if next_offset <= from {
+            return;
+        }
         let bytes = batches.iter().map(|batch| size_of_val(batch) + batch.batch().bytes().len()).sum();
         let fits = cx.memory.prefetched < cx.memory.limit;
-        if !fits || end < high_watermark {
+        if !fits || next_offset < high_watermark {
             self.expected_bytes = bytes;
         }
         if fits {
             self.bytes += bytes;
             cx.memory.prefetched += bytes;
-            self.chunks.push_back(Chunk { records: ChunkCursor::new(id.partition, from, batches), end, bytes });
+            self.chunks.push_back(Chunk { records: ChunkCursor::new(id.partition, from..next_offset, batches), bytes });
         }
     }
 
-    pub fn next(&mut self, cx: &mut Context) -> Option<Result<ConsumerRecord, Refusal>> {
-        while let Some(chunk) = self.chunks.front_mut() {
-            let next = chunk.records.next();
-            self.position = match &next {
-                Some(Ok(record)) => record.offset.next(),
-                Some(Err(_)) => return next,
-                None => chunk.end,
-            };
-            if self.position >= chunk.end {
-                self.bytes -= chunk.bytes;
-                cx.memory.prefetched -= chunk.bytes;
-                self.chunks.pop_front();
-            }
-            if next.is_some() {
-                return next;
-            }
+    pub fn next(&mut self, cx: &mut Context) -> Option<Result<Next, Refusal>> {
+        let Some(Chunk { records, bytes }) = self.chunks.front_mut() else { return self.failure.take().map(Err) };
+        let next = match records.skip_gap() {
+            Some(gap) => Ok(Next::Gap(gap)),
+            None => records.next()?.map(Next::Record),
+        };
+        self.position = records.unread().start;
+        if records.unread().is_empty() {
+            self.bytes -= *bytes;
+            cx.memory.prefetched -= *bytes;
+            self.chunks.pop_front();
         }
-        self.failure.take().map(Err)
+        Some(next)
     }
 
     /// Frees all memory. The records are fetched again when they are needed.

@@ -2,14 +2,14 @@
 //! and the requeued ones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use quorate_proto::batch::StoredBatchView;
 use quorate_proto::groups::OffsetSet;
 use quorate_proto::ids::{Offset, PartitionNo};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
 
-use super::prefetch::Prefetch;
+use super::prefetch::{Fetched, Next, Prefetch};
 use crate::core::consumer_record::{ChunkCursor, ConsumerRecord};
 use crate::core::group::context::Context;
 use crate::core::group::delivery::Unacked;
@@ -20,7 +20,9 @@ use crate::core::group::effect::{Request, RequestId};
 pub(super) enum Read {
     /// A record, and what an earlier owner stored about its failures.
     Record(Unacked, Option<v1::Retry>),
-    /// Retention has deleted a requeued record.
+    /// These offsets have no records. `retries` of them have an entry in `Progress.retries`.
+    Gap { offsets: Range<Offset>, retries: usize },
+    /// A requeued record is no longer in the log.
     Deleted { offset: Offset, has_retry: bool },
     /// The log cannot be read any further.
     Failed(Refusal),
@@ -38,7 +40,8 @@ pub(super) struct Reader {
     /// Those that have not been read, with their delivery counts. They are fetched one at a time.
     requeued_unread: BTreeMap<Offset, u32>,
     requeued_request: Option<(RequestId, Offset)>,
-    requeued_fetched: Option<(Offset, Result<ConsumerRecord, Refusal>)>,
+    /// The record is `None` if its offset is in a gap.
+    requeued_fetched: Option<(Offset, Result<Option<ConsumerRecord>, Refusal>)>,
 }
 
 impl Reader {
@@ -99,18 +102,16 @@ impl Reader {
         self.prefetch.is_waiting_for(id) || self.requeued_request.is_some_and(|(request, _)| request == id)
     }
 
-    pub fn on_response(
-        &mut self,
-        cx: &mut Context,
-        id: RequestId,
-        response: Result<(Vec<StoredBatchView>, Offset), Refusal>,
-    ) {
+    pub fn on_response(&mut self, cx: &mut Context, id: RequestId, response: Result<Fetched, Refusal>) {
         let Some((_, offset)) = self.requeued_request.take_if(|(request, _)| *request == id) else {
             return self.prefetch.on_response(cx, response);
         };
-        let record =
-            response.and_then(|(batches, _)| ChunkCursor::new(id.partition, offset, batches).next().transpose());
-        self.requeued_fetched = record.transpose().map(|record| (offset, record.map(|record| record.detached())));
+        if response.as_ref().is_ok_and(|fetched| fetched.next_offset <= offset) {
+            return;
+        }
+        let only_record = |batches| ChunkCursor::new(id.partition, offset..offset.next(), batches).next().transpose();
+        let record = response.and_then(|fetched| only_record(fetched.batches));
+        self.requeued_fetched = Some((offset, record.map(|record| record.as_ref().map(ConsumerRecord::detached))));
     }
 
     pub fn next(&mut self, cx: &mut Context) -> Option<Read> {
@@ -118,11 +119,9 @@ impl Reader {
             let attempts = self.requeued_unread.remove(&offset).unwrap_or_default();
             let retry = self.retries.remove(&offset);
             return Some(match fetched {
-                Ok(record) => Read::Record(Unacked::new(record, attempts, true), retry),
-                Err(cause) if cause.reason == Reason::OffsetOutOfRange => {
-                    Read::Deleted { offset, has_retry: retry.is_some() }
-                }
-                Err(cause) => Read::Failed(cause),
+                Ok(Some(record)) => Read::Record(Unacked::new(record, attempts, true), retry),
+                Err(cause) if cause.reason != Reason::OffsetOutOfRange => Read::Failed(cause),
+                Ok(None) | Err(_) => Read::Deleted { offset, has_retry: retry.is_some() },
             });
         }
         if self.next_requeued().is_some() {
@@ -130,9 +129,16 @@ impl Reader {
         }
         loop {
             match self.prefetch.next(cx)? {
-                Ok(record) if self.acked.contains(record.offset) => {}
-                Ok(record) => {
-                    let (attempts, retry) = (self.attempts(record.offset), self.retries.remove(&record.offset));
+                Ok(Next::Gap(offsets)) => {
+                    let before = self.retries.len();
+                    // The entry of a requeued record goes with its own acknowledgement.
+                    self.retries.retain(|offset, _| !offsets.contains(offset) || self.requeued.contains(offset));
+                    return Some(Read::Gap { offsets, retries: before - self.retries.len() });
+                }
+                Ok(Next::Record(record)) if self.acked.contains(record.offset) => {}
+                Ok(Next::Record(record)) => {
+                    let attempts = self.attempts(record.offset);
+                    let retry = self.retries.remove(&record.offset);
                     return Some(Read::Record(Unacked::new(record, attempts, false), retry));
                 }
                 Err(cause) => return Some(Read::Failed(cause)),

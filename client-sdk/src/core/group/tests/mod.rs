@@ -1,6 +1,7 @@
 //! Tests of one member against a `model` of its partitions. The tests themselves play the observers.
 
 mod failures;
+mod gaps;
 mod limits;
 mod model;
 mod progress;
@@ -183,7 +184,7 @@ impl Rig {
     fn serve(&mut self, id: RequestId) -> Option<Result<Response, Refusal>> {
         let request = self.requests.get(&id).filter(|request| !(self.stuck)(request))?;
         if let Request::DeadLetter { id, letter } = request {
-            let key = letter.to_record(*id).content.idempotency_key.unwrap();
+            let key = letter.to_record(TopicId(1), *id).content.idempotency_key.unwrap();
             self.dead_letters.entry(key).or_insert_with(|| (**letter).clone());
         }
         self.partitions[id.partition.get() as usize].handle(request, self.now)

@@ -52,10 +52,13 @@ impl Progress {
         self.requeued.retain(|offset| !commit.requeued_acks.contains(offset));
         self.offset = self.offset.map(|offset| self.acked.first_missing_from(Offset(offset)).get());
         self.acked.remove_range(Offset(0)..Offset(self.offset.unwrap_or_default()));
-        for offset in commit.acks.iter().flat_map(|range| range.start..range.end).chain(commit.requeued_acks.clone()) {
-            self.attempts.remove(&offset);
-            self.retries.remove(&offset);
-        }
+        // Only `requeued_acks` settles a requeued record.
+        let acks = OffsetSet::from_wire(&commit.acks);
+        let is_settled = |offset: &u64| {
+            commit.requeued_acks.contains(offset) || (acks.contains(Offset(*offset)) && !self.requeued.contains(offset))
+        };
+        self.attempts.retain(|offset, _| !is_settled(offset));
+        self.retries.retain(|offset, _| !is_settled(offset));
     }
 }
 
@@ -66,8 +69,13 @@ fn log_time(now: BootTime) -> i64 {
 #[derive(Debug, Default)]
 pub struct Partition {
     batches: Vec<StoredBatchView>,
-    pub keys: Vec<Option<Bytes>>,
+    /// The key of each record that was ever appended.
+    pub keys: BTreeMap<u64, Option<Bytes>>,
+    /// The records that were removed from the middle of the log.
+    pub removed: BTreeSet<u64>,
     pub low: u64,
+    high: u64,
+    fetches: u64,
     pub progress: Progress,
     pub epoch: u64,
     pub is_owned: bool,
@@ -81,7 +89,36 @@ pub struct Partition {
 
 impl Partition {
     pub fn high(&self) -> u64 {
-        self.keys.len() as u64
+        self.high
+    }
+
+    /// Leaves a gap at the end of the log.
+    pub fn skip(&mut self, offsets: u64) {
+        self.high += offsets;
+    }
+
+    /// Turns the batch with this record into a gap.
+    pub fn remove(&mut self, offset: u64) {
+        let offsets = |batch: &StoredBatchView| batch.base_offset().get()..batch.end_offset().get();
+        for batch in self.batches.extract_if(.., |batch| offsets(batch).contains(&offset)) {
+            self.removed.extend(offsets(&batch));
+        }
+    }
+
+    /// Returns one batch. At a gap, it takes turns among the responses that a server may give.
+    fn fetch(&mut self, offset: Offset) -> Response {
+        self.fetches += 1;
+        let high_watermark = Offset(self.high);
+        let later = &self.batches[self.batches.partition_point(|batch| batch.end_offset() <= offset)..];
+        let start_of = |index: usize| later.get(index).map_or(high_watermark, StoredBatchView::base_offset);
+        let (count, next_offset) = match (later, self.fetches % 4) {
+            ([], _) => (0, high_watermark),
+            (_, 0) if start_of(0) > offset => (0, start_of(0)),
+            (_, 1) => (1, start_of(1)),
+            ([first, second, ..], 2) if first.end_offset() < second.base_offset() => (2, second.end_offset()),
+            ([first, ..], _) => (1, first.end_offset()),
+        };
+        Response::Fetch { batches: later[..count].to_vec(), next_offset, high_watermark }
     }
 
     /// Appends one batch. An empty key means none.
@@ -92,7 +129,8 @@ impl Partition {
             builder
                 .push(&Record { key: key.clone(), value: vec![0; value_bytes].into(), ..Record::default() })
                 .unwrap();
-            self.keys.push(key);
+            self.keys.insert(self.high, key);
+            self.high += 1;
         }
         let (batch, count) = (builder.finish(BatchIdentity::default()), (self.high() - base_offset.get()) as u32);
         let body_len = batch.len() as u32;
@@ -109,10 +147,7 @@ impl Partition {
             Request::Commit(commit) => self.commit(commit, now).map(Response::Commit),
             Request::Fetch { offset, .. } if offset.get() == self.high() => return None,
             Request::Fetch { offset, .. } if offset.get() < self.low => Err(Reason::OffsetOutOfRange),
-            Request::Fetch { offset, .. } => {
-                let batches = self.batches.iter().find(|batch| batch.end_offset() > *offset).cloned();
-                Ok(Response::Fetch { batches: batches.into_iter().collect(), high_watermark: Offset(self.high()) })
-            }
+            Request::Fetch { offset, .. } => Ok(self.fetch(*offset)),
             Request::ListOffset(StartAt::Earliest) => Ok(Response::ListOffset(Offset(self.low))),
             Request::ListOffset(_) => Ok(Response::ListOffset(Offset(self.high()))),
             Request::DeadLetter { .. } => Ok(Response::DeadLetter),

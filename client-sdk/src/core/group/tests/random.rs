@@ -1,4 +1,4 @@
-//! A random application under random delays, duplicates, refusals, revocations, requeues and crashes.
+//! A random application under random delays, duplicates, refusals, revocations, requeues, gaps and crashes.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +26,9 @@ struct World {
     requeues: BTreeMap<(usize, u64), usize>,
     ever_acked: BTreeSet<(usize, u64)>,
     commits: Vec<(Ticket, Option<Id>)>,
+    has_gaps: bool,
+    /// How often the member reported that a requeued record is gone.
+    gone: usize,
 }
 
 impl World {
@@ -60,6 +63,14 @@ impl World {
                 self.rig.partitions[id.partition.get() as usize].refusals = 0;
             }
             (111..=150, _) if !self.outstanding.is_empty() => self.finish(),
+            (151..=153, _) if self.has_gaps => {
+                let length = [1, 3, 1 << 32][self.below(3)];
+                self.rig.partitions[number].skip(length);
+            }
+            (154, _) if self.has_gaps => {
+                let offset = self.any_record(number);
+                self.rig.partitions[number].remove(offset);
+            }
             _ => self.receive(),
         }
         self.rig.poll();
@@ -75,8 +86,13 @@ impl World {
         }
     }
 
+    fn any_record(&mut self, number: usize) -> u64 {
+        let index = self.below(self.rig.partitions[number].keys.len());
+        self.rig.partitions[number].keys.keys().nth(index).copied().unwrap_or(u64::MAX)
+    }
+
     fn requeue(&mut self, number: usize) {
-        let offset = self.below(self.rig.partitions[number].keys.len()) as u64;
+        let offset = self.any_record(number);
         let progress = &mut self.rig.partitions[number].progress;
         let is_awaited = self.commits.iter().any(|(_, id)| id.is_some_and(|id| (id.0, id.2) == (number, offset)));
         if !progress.needs_delivery(offset) && !is_awaited {
@@ -89,15 +105,22 @@ impl World {
 
     fn receive(&mut self) {
         let Poll::Ready(next) = self.rig.core.next(self.rig.now) else { return };
-        let delivery = next.unwrap().unwrap();
+        let delivery = match next.unwrap() {
+            Ok(delivery) => delivery,
+            Err(refusal) => {
+                assert!(self.has_gaps && refusal.message.contains("is no longer in the log"), "{refusal}");
+                self.gone += 1;
+                return;
+            }
+        };
         let id @ (number, epoch, offset) = id_of(&delivery);
-        let model::Partition { keys, progress, .. } = &self.rig.partitions[number];
+        let model::Partition { keys, removed, progress, .. } = &self.rig.partitions[number];
         assert!(progress.needs_delivery(offset) && !self.acked.contains(&id), "{id:?} is acknowledged");
         assert!(progress.retries.get(&offset).is_none_or(|retry| retry.dead_letter_id == 0), "{id:?} is dead");
         assert!((progress.attempts.get(&offset).copied().unwrap_or(1)..=MAX_DELIVERIES).contains(&delivery.attempt()));
-        let has_same_key =
-            |other: u64| keys[offset as usize].is_some() && keys[other as usize] == keys[offset as usize];
-        for earlier in (0..offset).filter(|earlier| has_same_key(*earlier) && progress.needs_delivery(*earlier)) {
+        let has_same_key = |other: u64| keys[&offset].is_some() && keys[&other] == keys[&offset];
+        let retained = keys.range(..offset).map(|(earlier, _)| *earlier).filter(|earlier| !removed.contains(earlier));
+        for earlier in retained.filter(|earlier| has_same_key(*earlier) && progress.needs_delivery(*earlier)) {
             let id = (number, epoch, earlier);
             let has_failed = self.failed.contains(&id) || progress.retries.contains_key(&earlier);
             let is_dead = self
@@ -161,11 +184,13 @@ impl World {
         }
         assert_eq!((self.commits.len(), self.rig.core.buffered_bytes()), (0, 0));
         for (number, partition) in self.rig.partitions.iter().enumerate() {
-            for offset in 0..partition.high() {
+            assert_eq!(partition.progress.offset, Some(partition.high()), "a gap is left");
+            for &offset in partition.keys.keys() {
                 let origin = (PartitionNo(number as u32), Offset(offset));
                 let letters = self.rig.dead_letters.values().filter(|l| (l.partition, l.offset) == origin).count();
                 assert!(!partition.progress.needs_delivery(offset), "{origin:?} is left");
-                assert!(letters > 0 || self.ever_acked.contains(&(number, offset)), "{origin:?} was skipped");
+                let is_done = letters > 0 || self.ever_acked.contains(&(number, offset));
+                assert!(is_done || partition.removed.contains(&offset), "{origin:?} was skipped");
                 assert!(letters <= 1 + self.requeues.get(&(number, offset)).unwrap_or(&0), "{origin:?} is duplicated");
             }
         }
@@ -175,7 +200,8 @@ impl World {
 #[test]
 fn every_record_is_acknowledged_or_dead_lettered_once_and_keys_keep_their_order() {
     let mut dead_letters = 0;
-    for seed in 0..100 {
+    let mut gone = 0;
+    for seed in 0..200 {
         println!("seed {seed}");
         let config = GroupConfig {
             max_deliveries: MAX_DELIVERIES,
@@ -194,11 +220,14 @@ fn every_record_is_acknowledged_or_dead_lettered_once_and_keys_keep_their_order(
             requeues: BTreeMap::new(),
             ever_acked: BTreeSet::new(),
             commits: Vec::new(),
+            has_gaps: seed >= 100,
+            gone: 0,
         };
         world.crash();
         (0..1_500).for_each(|_| world.step());
         world.drain();
         dead_letters += world.rig.dead_letters.len();
+        gone += world.gone;
     }
-    assert!(dead_letters > 100, "{dead_letters}");
+    assert!(dead_letters > 200 && gone > 20, "{dead_letters}, {gone}");
 }

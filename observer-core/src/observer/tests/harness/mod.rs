@@ -179,7 +179,7 @@ impl TestCluster {
         let topic_id = TopicId(u128::from(ticket.get()) + 1_000);
         let request = AdminRequest::CreateTopic {
             partitioner: Default::default(),
-            recovered_groups: None,
+            recovery: None,
             name: name.to_owned(),
             partitions,
             operation,

@@ -117,7 +117,7 @@ impl World {
             let leader = self.checkers.serving.holder(self.now, *id)?;
             let state = self.nodes[&leader].process.as_ref()?.core.state_machine(*id)?;
             let v1::DescribeOffsetsResponse { progress, low_watermark, high_watermark, .. } =
-                state.offsets().describe(group, state.bounds());
+                state.offsets().describe(group, state.bounds(), &Default::default());
             Some(v1::PartitionReset { partition, before: progress?.offset, after: None, low_watermark, high_watermark })
         };
         (0..).zip(&self.groups).map(read).collect()

@@ -269,7 +269,9 @@ impl World {
             Request::Fetch { offset, .. } if offset < high => {
                 let batches = segments.entries.iter().flat_map(|entry| &entry.batches);
                 let wanted = batches.filter(|batch| batch.end_offset > offset).take(*self.rng.pick(&[1, 8, 64]));
-                Ok(Response::Fetch { batches: wanted.map(view).collect(), high_watermark: high })
+                let batches: Vec<_> = wanted.map(view).collect();
+                let next_offset = batches.last().map_or(offset, |last| last.end_offset());
+                Ok(Response::Fetch { batches, next_offset, high_watermark: high })
             }
             _ => {
                 self.consumers.at_nodes.long_polls.entry((id, partition)).or_default().insert(call.caller.host, call);
