@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use quorate_chaos::cluster::process::Signal;
 use quorate_chaos::cluster::Cluster;
-use quorate_client::{DeliveryFuture, Producer, Reason, Record};
+use quorate_client::{DeliveryFuture, OnGap, Producer, Reason, Record};
 
 use crate::common::{binary, kill_nodes, quorate, runtime};
 
@@ -25,7 +25,8 @@ fn one_task_keeps_publishing_while_a_partition_has_no_majority() {
     let runtime = runtime();
     let client = runtime.block_on(cluster.client()).unwrap_or_else(|e| panic!("{e}"));
     let builder = client.producer("payments").max_buffered_records(BUFFER_RECORDS).delivery_timeout(DELIVERY_TIMEOUT);
-    let producer = runtime.block_on(builder.build()).expect("the topic exists");
+    // A batch that was in flight to a killed node is abandoned. Halting its key would empty the partition's queue.
+    let producer = runtime.block_on(builder.on_gap(OnGap::Continue).build()).expect("the topic exists");
     let keys = runtime.block_on(key_of_each_partition(&producer));
 
     let (victims, is_stuck) = choose_victims(&cluster);
@@ -34,11 +35,18 @@ fn one_task_keeps_publishing_while_a_partition_has_no_majority() {
         let publishing = tokio::time::timeout(LIMIT, publish(&producer, &keys, &is_stuck));
         publishing.await.expect("the stuck partitions have stopped the healthy ones")
     });
-    assert!(refused > 0 && stuck.len() < BUFFER_RECORDS as usize, "{} buffered, {refused} refused", stuck.len());
+    assert!(refused > ROUNDS / 2, "{} buffered, {refused} refused", stuck.len());
+    let keyless = runtime.block_on(async { tokio::time::timeout(LIMIT, publish_without_keys(&producer)).await });
+    keyless.expect("records without a key went to a stuck partition");
 
-    // What the producer has accepted for the stuck partitions is delivered when they return.
+    // What the producer has buffered for the stuck partitions is delivered when they return.
     cluster.dev_pid().expect("runs").signal(Signal::CONT).expect("our child");
-    runtime.block_on(try_join_all(stuck)).expect("they are committed");
+    let outcomes = runtime.block_on(join_all(stuck));
+    assert!(outcomes.iter().any(Result::is_ok), "{outcomes:?}");
+    assert!(
+        outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).all(|error| error.maybe_applied()),
+        "{outcomes:?}"
+    );
 }
 
 async fn key_of_each_partition(producer: &Producer) -> Vec<String> {
@@ -65,7 +73,7 @@ fn choose_victims(cluster: &Cluster) -> ([u64; 2], Vec<bool>) {
     choices.find(|(_, stuck)| stuck.contains(&true) && stuck.contains(&false)).unwrap_or_else(|| panic!("{topic}"))
 }
 
-/// Sends to every partition in turn, and then records without a key. Waits for all but those of the stuck partitions.
+/// Sends to every partition in turn, and waits for the receipts of the healthy ones.
 /// Returns the outstanding records, and the number that `send` has refused.
 async fn publish(producer: &Producer, keys: &[String], is_stuck: &[bool]) -> (Vec<DeliveryFuture>, usize) {
     let mut healthy = Vec::new();
@@ -90,10 +98,13 @@ async fn publish(producer: &Producer, keys: &[String], is_stuck: &[bool]) -> (Ve
         }
     }
     try_join_all(healthy).await.expect("the healthy partitions commit");
+    (stuck, refused)
+}
+
+async fn publish_without_keys(producer: &Producer) {
     let mut keyless = Vec::new();
     for _ in 0..ROUNDS {
         keyless.push(producer.send(Record::new("")).await.expect("a record without a key is never refused"));
     }
-    try_join_all(keyless).await.expect("records without a key avoid the stuck partitions");
-    (stuck, refused)
+    try_join_all(keyless).await.expect("they are committed");
 }

@@ -34,6 +34,9 @@ pub struct ProducerConfig {
     /// Maximum total size of those records, like Kafka's `buffer.memory`. Default 32 MiB; range 1.25 MiB to 1 GiB, so
     /// that any single record fits.
     pub max_buffered_bytes: u32,
+    /// A partition is stuck once it has left records unacknowledged for this long. If its share of the buffer is full
+    /// too, `send` refuses its records instead of waiting. Default 3 s, which is longer than a failover.
+    pub stuck_after: Duration,
     /// Maximum batch size, like Kafka's `batch.size`. Default 256 KiB; range 1 KiB to 1 MiB. A larger record is sent in
     /// a batch of its own.
     pub batch_bytes: u32,
@@ -50,6 +53,7 @@ impl Default for ProducerConfig {
             delivery_timeout: Duration::from_secs(15),
             max_buffered_records: 65_536,
             max_buffered_bytes: 32 << 20,
+            stuck_after: Duration::from_secs(3),
             batch_bytes: 256 << 10,
             max_in_flight_batches: 4,
             on_gap: OnGap::HaltKey,

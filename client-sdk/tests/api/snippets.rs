@@ -166,7 +166,7 @@ async fn deduplicate(mut orders: GroupConsumer) -> Outcome {
 
 async fn publish_a_result(order: Delivery, invoices: Producer, account: String) -> Outcome {
     // <snippet>
-    let id = format!("{}/{}/{}", order.topic_id(), order.partition.get(), order.offset.get());
+    let id = format!("{}/{}/{}", order.origin_id(), order.partition.get(), order.offset.get());
     invoices.send(Record::new(invoice_for(&order)).key(account).idempotency_key(id)).await?.await?;
     order.ack();
     // </snippet>

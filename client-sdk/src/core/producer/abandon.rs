@@ -26,6 +26,7 @@ impl<T> PartitionQueue<T> {
         // A fully expired batch is kept only for later batches, which may have completed since.
         let over = |batch: &InFlightBatch<T>| batch.may_be_applied() && batch.deadline <= now;
         if self.window.iter().any(|batch| due(batch) || over(batch)) {
+            self.avoid(now);
             if self.window.iter().any(InFlightBatch::may_be_applied) {
                 self.expire_window(now, shared, out);
             } else {
@@ -44,6 +45,7 @@ impl<T> PartitionQueue<T> {
             }
         }
         if expired {
+            self.avoid(now);
             self.fail_halted(shared, out);
         }
     }

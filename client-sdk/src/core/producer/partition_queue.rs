@@ -26,6 +26,9 @@ use crate::core::routes::PartitionRoute;
 /// Start a new epoch after this much idle time, because the partition may soon evict the producer's state (I5).
 const IDLE_EPOCH_TIMEOUT: Duration = Duration::from_secs(8 * 60);
 
+/// After a failure, records without a key avoid the partition for this long, or until a receipt or a new leader.
+const AVOID_PERIOD: Duration = Duration::from_secs(60);
+
 /// The producer skips every other epoch. A fence in the skipped epoch can then settle the records of the previous one
 /// without fencing the producer itself.
 pub(super) const EPOCH_STEP: u32 = 2;
@@ -97,11 +100,15 @@ pub(super) struct PartitionQueue<T> {
     pub(super) fenced_epoch_step: u32,
     /// The latest failure.
     pub(super) last_error: Option<Arc<Refusal>>,
+    /// Records without a key avoid this partition until then.
+    pub(super) avoid_until: BootTime,
     /// This partition's entry in the producer's timer set.
     pub(super) timer: Option<BootTime>,
 }
 
 impl<T> PartitionQueue<T> {
+    pub(super) const BEST_RANK: (bool, BootTime) = (true, BootTime::MAX);
+
     pub(super) fn new(partition: PartitionNo, route: PartitionRoute, epoch: ProducerEpoch) -> Self {
         Self {
             partition,
@@ -116,12 +123,28 @@ impl<T> PartitionQueue<T> {
             pending_epoch_bump: None,
             fenced_epoch_step: EPOCH_STEP,
             last_error: None,
+            avoid_until: BootTime::ZERO,
             timer: None,
         }
     }
 
     pub(super) fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.window.is_empty()
+    }
+
+    /// How suitable the partition is for records without a key: whether it seems to work, and the deadline of its oldest
+    /// record. Higher is better, and [`Self::BEST_RANK`] is that of an idle one.
+    pub(super) fn rank(&self, now: BootTime) -> (bool, BootTime) {
+        let oldest = self.window.front().and_then(|batch| batch.records.first()).or(self.queue.front());
+        (
+            self.leader.node().is_some() && now >= self.avoid_until,
+            oldest.map_or(BootTime::MAX, |queued| queued.deadline),
+        )
+    }
+
+    /// Notes a timeout, a refusal or a lost link.
+    pub(super) fn avoid(&mut self, now: BootTime) {
+        self.avoid_until = now + AVOID_PERIOD;
     }
 
     fn in_flight(&self) -> bool {

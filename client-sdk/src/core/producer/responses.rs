@@ -34,6 +34,7 @@ impl<T> PartitionQueue<T> {
         self.epoch_established = true;
         self.fenced_epoch_step = EPOCH_STEP;
         self.last_ack_at = now;
+        self.avoid_until = BootTime::ZERO;
         self.last_error = None;
         self.leader.on_success();
         shared.mark_recovered(now, self.partition, out);
@@ -140,6 +141,7 @@ impl<T> PartitionQueue<T> {
             },
         }
         self.last_error = Some(Arc::clone(&refusal));
+        self.avoid(now);
         shared.mark_stalled(now, self.partition, &refusal, out);
     }
 
@@ -175,7 +177,12 @@ impl<T> PartitionQueue<T> {
         shared: &mut ProducerState,
         out: &mut Vec<Effect<T>>,
     ) {
-        let mut affected = self.leader.node() == Some(node) && !self.is_idle();
+        let is_leader = self.leader.node() == Some(node);
+        if is_leader {
+            // Without a majority no other leader is elected, so the routes keep naming the dead one.
+            self.avoid(now);
+        }
+        let mut affected = is_leader && !self.is_idle();
         for batch in self.window.iter_mut().filter(|batch| batch.sent_to == Some(node)) {
             batch.sent_to = None;
             batch.outcome_unknown = true;
@@ -243,6 +250,7 @@ impl<T> PartitionQueue<T> {
         if route.epoch > old.epoch {
             // Failures of earlier leaders, or of an earlier process on this node, do not count against the new leader.
             shared.links.reset_backoff(leader);
+            self.avoid_until = BootTime::ZERO;
             self.window.iter_mut().for_each(|batch| batch.retries = 0);
         }
         for batch in &mut self.window {

@@ -52,7 +52,7 @@ pub struct ProducerCore<T> {
     /// Partitions to process in the next `poll`.
     ready: BTreeSet<PartitionNo>,
     timers: BTreeSet<(BootTime, PartitionNo)>,
-    /// The sticky partition: it receives all records without keys until a batch is formed.
+    /// The sticky partition: it receives all records without keys until the next `poll`.
     sticky_partition: PartitionNo,
     closed: Option<Arc<Refusal>>,
 }
@@ -113,6 +113,24 @@ impl<T> ProducerCore<T> {
         token: T,
         out: &mut Vec<Effect<T>>,
     ) -> Result<(), EnqueueError<T>> {
+        self.send_preferring(self.sticky_partition, now, record, token, out)
+    }
+
+    /// The partition for the next records without a key.
+    #[cfg(any(test, feature = "net"))]
+    pub(crate) fn sticky_partition(&self) -> PartitionNo {
+        self.sticky_partition
+    }
+
+    /// Like [`Self::send`], but a record without a key goes to `preferred`, which must be a partition of the topic.
+    pub(crate) fn send_preferring(
+        &mut self,
+        preferred: PartitionNo,
+        now: BootTime,
+        record: Record,
+        token: T,
+        out: &mut Vec<Effect<T>>,
+    ) -> Result<(), EnqueueError<T>> {
         let size = record.size();
         if let Err(refusal) = self.check_enqueue(&record, size) {
             return Err(EnqueueError { record, token, refusal });
@@ -126,7 +144,7 @@ impl<T> ProducerCore<T> {
             return Ok(());
         }
         let keys = (record.content.key.as_deref(), record.content.idempotency_key.as_deref());
-        let partition = self.routes.partition_of(keys.0, keys.1).unwrap_or(self.sticky_partition);
+        let partition = self.routes.partition_of(keys.0, keys.1).unwrap_or(preferred);
         let queue = self.partitions.get_mut(&partition).expect("every slot has a partition with a route");
         let deadline = now + self.shared.config.delivery_timeout;
         queue.queue.push_back(QueuedRecord { record, token: Some(token), size, deadline });
@@ -247,14 +265,13 @@ impl<T> ProducerCore<T> {
                 queue.fail_halted(&mut self.shared, out);
             }
         }
+        self.choose_sticky_partition(now);
         self.shared.report_stall(now, out);
     }
 
     fn poll_partition(&mut self, now: BootTime, partition: PartitionNo, out: &mut Vec<Effect<T>>) {
         let Some(queue) = self.partitions.get_mut(&partition) else { return };
-        let queued = queue.queue.len();
         queue.poll(now, &mut self.shared, out);
-        let closed_a_batch = queue.queue.len() < queued;
         let timer = queue.deadline(now);
         if timer != queue.timer {
             if let Some(old) = queue.timer {
@@ -265,19 +282,22 @@ impl<T> ProducerCore<T> {
             }
             queue.timer = timer;
         }
-        if partition == self.sticky_partition && (closed_a_batch || queue.leader.node().is_none()) {
-            self.rotate_sticky_partition();
-        }
     }
 
-    /// Moves the sticky partition to the next one that has a leader, round-robin.
-    fn rotate_sticky_partition(&mut self) {
-        let after =
-            self.partitions.range((std::ops::Bound::Excluded(self.sticky_partition), std::ops::Bound::Unbounded));
-        let before = self.partitions.range(..=self.sticky_partition);
-        let led = after.chain(before).find(|(_, queue)| queue.leader.node().is_some());
-        if let Some((number, _)) = led {
-            self.sticky_partition = *number;
+    /// Keeps the sticky partition while it is idle. Otherwise moves to the next idle one, round-robin, or else to the one
+    /// whose records have waited least. So a stuck partition gets no more records while another one works.
+    fn choose_sticky_partition(&mut self, now: BootTime) {
+        let current = self.sticky_partition;
+        let mut best = None;
+        for (number, queue) in self.partitions.range(current..).chain(self.partitions.range(..current)) {
+            let rank = queue.rank(now);
+            if Some(rank) > best {
+                best = Some(rank);
+                self.sticky_partition = *number;
+            }
+            if rank == PartitionQueue::<T>::BEST_RANK {
+                break;
+            }
         }
     }
 

@@ -154,6 +154,41 @@ fn records_of_one_key_share_a_partition_and_records_without_keys_stick_to_one_pe
 }
 
 #[test]
+fn records_without_a_key_avoid_a_silent_partition_even_after_its_records_have_expired() {
+    let core = ProducerCore::new(ProducerConfig::default(), BatchOptions::default(), routes(2, 1, 1), ProducerId(5), 1);
+    let mut harness = Harness { core, ..Harness::new(ProducerConfig::default()) };
+    let silent = harness.core.sticky_partition();
+    harness.send_record(Record::new("lost"));
+    harness.poll();
+    harness.link_up(1);
+    assert_eq!(harness.sent()[0].partition, silent);
+    for second in 0..30 {
+        harness.advance(Duration::from_secs(1));
+        harness.send_record(Record::new("next"));
+        harness.poll();
+        let sent = harness.sent();
+        assert!(sent.len() == 1 && sent[0].partition != silent, "after {second} s: {sent:?}");
+        harness.respond(&sent[0], Ok(receipt(second)));
+    }
+    harness.core.on_routes(routes(2, 1, 2), &mut harness.effects);
+    harness.send_record(Record::new("busy"));
+    harness.poll();
+    assert_eq!(harness.core.sticky_partition(), silent, "it has a new leader");
+}
+
+#[test]
+fn records_without_a_key_avoid_an_idle_partition_whose_leader_is_unreachable() {
+    let mut two_leaders = TopicRoutes::clone(&routes(2, 1, 1));
+    two_leaders.partitions.entry(PartitionNo(1)).and_modify(|route| route.leader = Some(NodeId(2)));
+    let core =
+        ProducerCore::new(ProducerConfig::default(), BatchOptions::default(), Arc::new(two_leaders), ProducerId(5), 1);
+    let mut harness = Harness { core, ..Harness::new(ProducerConfig::default()) };
+    assert_eq!(harness.core.sticky_partition(), PartitionNo(0));
+    harness.link_lost(1);
+    assert_eq!(harness.core.sticky_partition(), PartitionNo(1));
+}
+
+#[test]
 fn an_idle_producer_begins_a_new_epoch() {
     let mut harness = Harness::established(ProducerConfig::default());
     harness.advance(Duration::from_secs(479));

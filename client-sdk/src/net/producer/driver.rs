@@ -9,14 +9,15 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::SelectAll;
 use futures::{FutureExt, StreamExt};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::access::Right;
-use quorate_proto::ids::NodeId;
+use quorate_proto::ids::{NodeId, PartitionNo};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
-use tokio::sync::{oneshot, watch, Notify, Semaphore};
+use tokio::sync::{oneshot, watch, Notify};
 
+use super::buffer::{Buffer, Exit, Full};
 use super::publish_stream::{Link, LinkEvent, LinkSender, Loss};
 use super::telemetry::Telemetry;
 use crate::core::effect::{self, Effect, RequestTag, Transmit};
@@ -39,7 +40,8 @@ pub(crate) type OutcomeSender = oneshot::Sender<Outcome>;
 
 /// A command from the producer handle to its driver. Commands are processed in order.
 pub(crate) enum Command {
-    Send(Record, OutcomeSender),
+    /// The record has its space in this partition's share of the buffer.
+    Send(Record, PartitionNo, OutcomeSender),
     Flush(oneshot::Sender<()>),
     Release(Bytes),
     ReleaseAll,
@@ -47,15 +49,20 @@ pub(crate) enum Command {
     Close(Refusal, Option<oneshot::Sender<ProducerStats>>),
 }
 
+/// Why [`Mailbox::offer`] has not taken a record.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Rejection {
+    Closed,
+    Full(Full),
+}
+
 /// State shared by a producer handle and its driver.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     inbox: Mutex<Inbox>,
     wake: Notify,
-    /// Buffer capacity in records.
-    pub(crate) record_permits: Semaphore,
-    /// Buffer capacity in bytes.
-    pub(crate) byte_permits: Semaphore,
+    /// Notified when a record that did not fit may fit now.
+    pub(super) space: Notify,
     pub(crate) stats: Mutex<ProducerStats>,
     /// Number of records in retried batches.
     pub(crate) retries: AtomicU64,
@@ -63,9 +70,11 @@ pub(crate) struct Mailbox {
     pub(crate) retries_after_handoff: AtomicU64,
 }
 
-#[derive(Default)]
 struct Inbox {
     commands: Vec<Command>,
+    buffer: Buffer,
+    /// For each partition, and for records without a key: the queue of the senders that wait for space.
+    waiting: BTreeMap<Option<PartitionNo>, Arc<tokio::sync::Mutex<()>>>,
     /// The driver has been notified and has not yet taken the commands.
     woken: bool,
     closed: bool,
@@ -78,12 +87,12 @@ impl std::fmt::Debug for Inbox {
 }
 
 impl Mailbox {
-    pub(crate) fn new(records: u32, bytes: u32) -> Self {
+    pub(super) fn new(buffer: Buffer) -> Self {
+        let inbox = Inbox { commands: Vec::new(), buffer, waiting: BTreeMap::new(), woken: false, closed: false };
         Self {
-            inbox: Mutex::default(),
+            inbox: Mutex::new(inbox),
             wake: Notify::new(),
-            record_permits: Semaphore::new(records as usize),
-            byte_permits: Semaphore::new(bytes as usize),
+            space: Notify::new(),
             stats: Mutex::default(),
             retries: AtomicU64::new(0),
             retries_after_handoff: AtomicU64::new(0),
@@ -92,10 +101,42 @@ impl Mailbox {
 
     /// Queues a command, or returns it if the producer is closed. Wakes the driver once per burst.
     pub(crate) fn push(&self, command: Command) -> Result<(), Command> {
-        let mut inbox = self.inbox.lock();
+        let inbox = self.inbox.lock();
         if inbox.closed {
             return Err(command);
         }
+        self.enqueue(inbox, command);
+        Ok(())
+    }
+
+    /// Queues a record if the buffer has space for it. Otherwise returns it.
+    pub(super) fn offer(
+        &self,
+        now: BootTime,
+        record: Record,
+    ) -> Result<oneshot::Receiver<Outcome>, (Record, Rejection)> {
+        let bytes = record.size();
+        let (sender, outcome) = oneshot::channel();
+        let mut inbox = self.inbox.lock();
+        if inbox.closed {
+            return Err((record, Rejection::Closed));
+        }
+        let keyed = inbox.buffer.partition_of(&record);
+        match inbox.buffer.reserve(now, keyed, bytes) {
+            Ok(partition) => self.enqueue(inbox, Command::Send(record, partition, sender)),
+            Err(full) => return Err((record, Rejection::Full(full))),
+        }
+        Ok(outcome)
+    }
+
+    /// The queue in which a sender waits with this record. Only its first sender listens to [`Self::space`].
+    pub(super) fn queue_for(&self, record: &Record) -> Arc<tokio::sync::Mutex<()>> {
+        let mut inbox = self.inbox.lock();
+        let keyed = inbox.buffer.partition_of(record);
+        Arc::clone(inbox.waiting.entry(keyed).or_default())
+    }
+
+    fn enqueue(&self, mut inbox: MutexGuard<'_, Inbox>, command: Command) {
         inbox.closed = matches!(command, Command::Close(..));
         inbox.commands.push(command);
         let wake = !std::mem::replace(&mut inbox.woken, true);
@@ -103,7 +144,19 @@ impl Mailbox {
         if wake {
             self.wake.notify_one();
         }
-        Ok(())
+    }
+
+    /// Frees the space of completed records, and wakes the senders that may fit now.
+    fn release(&self, now: BootTime, completed: &mut Vec<(PartitionNo, usize, Exit)>, sticky_partition: PartitionNo) {
+        let mut inbox = self.inbox.lock();
+        let has_changed = inbox.buffer.set_sticky_partition(sticky_partition) || !completed.is_empty();
+        for (partition, bytes, exit) in completed.drain(..) {
+            inbox.buffer.release(now, partition, bytes, exit);
+        }
+        drop(inbox);
+        if has_changed {
+            self.space.notify_waiters();
+        }
     }
 
     /// Rejects further commands and drops the queued ones.
@@ -113,8 +166,7 @@ impl Mailbox {
         let left = std::mem::take(&mut inbox.commands);
         drop(inbox);
         drop(left);
-        self.record_permits.close();
-        self.byte_permits.close();
+        self.space.notify_waiters();
     }
 
     fn take(&self, into: &mut Vec<Command>) {
@@ -127,6 +179,8 @@ impl Mailbox {
 /// Links a record to the future that awaits its outcome.
 pub(crate) struct Token {
     sender: OutcomeSender,
+    /// The share of the buffer that the record counts against.
+    partition: PartitionNo,
     /// Number of flushes requested before the record was sent.
     generation: u64,
 }
@@ -141,6 +195,8 @@ pub(crate) struct Driver {
     senders: BTreeMap<NodeId, LinkSender>,
     /// Destination and send time of each attempt in flight.
     sent: BTreeMap<RequestTag, (NodeId, BootTime)>,
+    /// The records of this burst whose space has yet to be freed, with their sizes.
+    completed: Vec<(PartitionNo, usize, Exit)>,
     generation: u64,
     /// Number of records without an outcome, by flush generation.
     outstanding: BTreeMap<u64, u64>,
@@ -180,6 +236,7 @@ impl Driver {
             links: SelectAll::new(),
             senders: BTreeMap::new(),
             sent: BTreeMap::new(),
+            completed: Vec::new(),
             generation: 0,
             outstanding: BTreeMap::new(),
             flushes: VecDeque::new(),
@@ -237,14 +294,13 @@ impl Driver {
         effects: &mut Vec<Effect<Token>>,
     ) {
         match command {
-            Command::Send(record, slot) => {
-                let token = Token { sender: slot, generation: self.generation };
+            Command::Send(record, partition, sender) => {
+                let token = Token { sender, partition, generation: self.generation };
                 *self.outstanding.entry(self.generation).or_default() += 1;
-                if let Err(refused) = self.core.send(self.context.now(), record, token, effects) {
+                if let Err(refused) = self.core.send_preferring(partition, self.context.now(), record, token, effects) {
                     // The handle has checked capacity and size, so the core must have been aborted.
-                    self.mailbox.record_permits.add_permits(1);
-                    self.mailbox.byte_permits.add_permits(refused.record.size());
-                    self.complete(refused.token, Err(crate::core::SendError::refused(refused.refusal)));
+                    let outcome = Err(crate::core::SendError::refused(refused.refusal));
+                    self.complete(refused.token, refused.record.size(), outcome);
                 }
             }
             Command::Flush(done) => {
@@ -350,26 +406,20 @@ impl Driver {
     }
 
     fn execute(&mut self, effects: &mut Vec<Effect<Token>>) {
-        let (mut records, mut bytes) = (0, 0);
         for effect in effects.drain(..) {
             match effect {
                 Effect::Connect { node } => self.connect(node),
                 Effect::Transmit(batch) => self.transmit(batch),
-                Effect::Complete { token, size, outcome } => {
-                    records += 1;
-                    bytes += size as usize;
-                    self.complete(token, outcome);
-                }
+                Effect::Complete { token, size, outcome } => self.complete(token, size as usize, outcome),
                 Effect::Stall(incident) => self.telemetry.log_stall(&incident),
             }
         }
-        if records > 0 {
-            self.mailbox.record_permits.add_permits(records);
-            self.mailbox.byte_permits.add_permits(bytes);
+        if !self.completed.is_empty() {
             let totals = self.core.stats();
             self.telemetry.record_stats(&totals);
             *self.mailbox.stats.lock() = totals;
         }
+        self.mailbox.release(self.context.now(), &mut self.completed, self.core.sticky_partition());
         self.finish_flushes();
         self.telemetry.buffered.set(self.core.buffered_bytes() as f64);
     }
@@ -413,7 +463,12 @@ impl Driver {
         let _ = sender.send(request);
     }
 
-    fn complete(&mut self, token: Token, outcome: effect::DeliveryResult) {
+    fn complete(&mut self, token: Token, size: usize, outcome: effect::DeliveryResult) {
+        // These refusals of single records come with a receipt for their batch.
+        let is_answered = outcome.as_ref().err().is_none_or(|error| {
+            matches!(error.reason(), Reason::KeyConflict | Reason::KeyVoid | Reason::KeyTooOld | Reason::Expired)
+        });
+        self.completed.push((token.partition, size, if is_answered { Exit::Answered } else { Exit::Abandoned }));
         if let Some(count) = self.outstanding.get_mut(&token.generation) {
             *count -= 1;
             if *count == 0 {

@@ -16,7 +16,8 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{BootTime, LogTime};
 use tokio::sync::oneshot;
 
-use super::driver::{Command, Driver, Mailbox, Outcome};
+use super::buffer::{Buffer, Full};
+use super::driver::{Command, Driver, Mailbox, Outcome, Rejection};
 use super::resume::{take_over, ResumePoint, TopicTakeover};
 use crate::core::config::{OnGap, ProducerConfig};
 use crate::core::error;
@@ -83,6 +84,14 @@ impl ProducerBuilder {
         self
     }
 
+    /// Sets how long a partition may leave records unacknowledged before [`Producer::send`] stops waiting for its share
+    /// of the buffer. Default 3 s. With `Duration::MAX`, `send` always waits.
+    #[must_use]
+    pub fn stuck_after(mut self, silence: Duration) -> Self {
+        self.config.stuck_after = silence;
+        self
+    }
+
     /// Sets what happens to later records after one is abandoned. Default [`OnGap::HaltKey`]. A named producer must use
     /// [`OnGap::HaltProducer`], because it resumes after its last record and would otherwise skip the gap.
     #[must_use]
@@ -141,9 +150,9 @@ impl ProducerBuilder {
             }
             None => (ProducerIdentity::from(ProducerId(rand::random())), None),
         };
-        let mailbox = Arc::new(Mailbox::new(self.config.max_buffered_records, self.config.max_buffered_bytes));
         let options = BatchOptions { codec: self.codec, ..BatchOptions::default() };
-        let core = ProducerCore::new(self.config, options, Arc::clone(&topic), identity, rand::random());
+        let core = ProducerCore::new(self.config.clone(), options, Arc::clone(&topic), identity, rand::random());
+        let mailbox = Arc::new(Mailbox::new(Buffer::new(self.config, Arc::clone(&topic), core.sticky_partition())));
         let name = Arc::clone(&topic.name);
         let driver = Driver::new(Arc::clone(&self.context), Arc::clone(&mailbox), topic, core);
         tokio::spawn(driver.run());
@@ -157,7 +166,8 @@ impl ProducerBuilder {
 pub struct TrySendError {
     /// The record, unchanged.
     pub record: Record,
-    /// `BUSY` (the buffer is full), `TOO_LARGE`, or `INVALID_ARGUMENT` (for example, the producer is closed).
+    /// `BUSY` (the partition's share of the buffer is full), `TOO_LARGE`, or `INVALID_ARGUMENT` (for example, the
+    /// producer is closed).
     pub refusal: Refusal,
 }
 
@@ -240,65 +250,80 @@ impl Producer {
         self.mailbox.retries_after_handoff.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Buffers a record and returns a future for its outcome. Waits while the buffer is full, which provides
-    /// backpressure. Records from one task enter each partition in the order in which their `send` calls completed.
+    /// Buffers a record and returns a future for its outcome. Waits while the partition's share of the buffer is full,
+    /// which provides backpressure. Records from one task enter each partition in the order in which their `send` calls
+    /// completed.
     ///
     /// Cancellation: if the future is dropped before it completes, the record is not sent.
     ///
     /// # Errors
-    /// Only definite errors: `TOO_LARGE`, or `INVALID_ARGUMENT` if the idempotency key is empty or the producer is
-    /// closed.
+    /// Only definite errors, which do not halt the record's key:
+    /// - `BUSY` if the share is full, and the partition is stuck ([`ProducerBuilder::stuck_after`]) while another one is
+    ///   not. The caller can go on with other keys. To keep the order, it must send this record before later ones with
+    ///   its key. This never happens to a record without a key, or with [`OnGap::HaltProducer`].
+    /// - `TOO_LARGE`.
+    /// - `INVALID_ARGUMENT` if the idempotency key is empty or the producer is closed.
     pub async fn send(&self, record: Record) -> Result<DeliveryFuture, SendError> {
-        let size = self.check(&record).map_err(SendError::refused)?;
-        let permit = self.mailbox.record_permits.acquire().await;
-        let bytes = self.mailbox.byte_permits.acquire_many(size).await;
-        let (Ok(permit), Ok(bytes)) = (permit, bytes) else {
-            return Err(SendError::refused(self.closed()));
+        self.check(&record).map_err(SendError::refused)?;
+        // A task that only sends must still yield now and then.
+        tokio::task::consume_budget().await;
+        let (mut record, _) = match self.offer(record) {
+            Ok(delivery) => return Ok(delivery),
+            Err(rejected) => rejected,
         };
-        permit.forget();
-        bytes.forget();
-        self.push(record).map_err(|rejected| SendError::refused(rejected.refusal))
+        let queue = self.mailbox.queue_for(&record);
+        let _first = queue.lock().await;
+        loop {
+            // Register before trying, so that no freed space is missed.
+            let space = self.mailbox.space.notified();
+            let rejection;
+            (record, rejection) = match self.offer(record) {
+                Ok(delivery) => return Ok(delivery),
+                Err(rejected) => rejected,
+            };
+            match rejection {
+                Rejection::Full(Full::Wait(None)) => space.await,
+                Rejection::Full(Full::Wait(Some(until))) => {
+                    // Either way, the next attempt decides.
+                    let _ = tokio::time::timeout_at(self.context.instant(until).into(), space).await;
+                }
+                _ => return Err(SendError::refused(self.refusal(rejection))),
+            }
+        }
     }
 
-    /// Like [`Self::send`], but fails instead of waiting when the buffer is full.
+    /// Like [`Self::send`], but never waits: it fails with `BUSY` whenever the partition's share of the buffer is full.
     ///
     /// # Errors
     /// [`TrySendError`], which contains the record.
     pub fn try_send(&self, record: Record) -> Result<DeliveryFuture, TrySendError> {
-        let size = match self.check(&record) {
-            Ok(size) => size,
-            Err(refusal) => return Err(TrySendError { record, refusal }),
-        };
-        let permit = self.mailbox.record_permits.try_acquire();
-        let bytes = self.mailbox.byte_permits.try_acquire_many(size);
-        let (Ok(permit), Ok(bytes)) = (permit, bytes) else {
-            let refusal = if self.mailbox.record_permits.is_closed() { self.closed() } else { self.busy() };
+        if let Err(refusal) = self.check(&record) {
             return Err(TrySendError { record, refusal });
-        };
-        permit.forget();
-        bytes.forget();
-        self.push(record)
+        }
+        self.offer(record).map_err(|(record, rejection)| TrySendError { record, refusal: self.refusal(rejection) })
     }
 
-    fn check(&self, record: &Record) -> Result<u32, Refusal> {
+    fn check(&self, record: &Record) -> Result<(), Refusal> {
         record.content.check().map_err(|bad| bad.refusal(&*self.topic))?;
         if record.content.idempotency_key.as_ref().is_some_and(bytes::Bytes::is_empty) {
             let action = "use a non-empty idempotency key, or do not set one";
             return Err(Refusal::new(Reason::InvalidArgument, "the idempotency key is empty", &*self.topic, action));
         }
-        Ok(u32::try_from(record.size()).expect("a checked record is at most 1 MiB"))
+        self.warn_if_future(record.content.key_created_at);
+        Ok(())
     }
 
-    fn push(&self, mut record: Record) -> Result<DeliveryFuture, TrySendError> {
-        if record.content.timestamp == ClientTime::NONE {
+    /// Buffers the record, or returns it unchanged.
+    fn offer(&self, mut record: Record) -> Result<DeliveryFuture, (Record, Rejection)> {
+        let given = record.content.timestamp;
+        if given == ClientTime::NONE {
             record.content.timestamp = ClientTime(wall_micros());
         }
-        self.warn_if_future(record.content.key_created_at);
-        let (slot, outcome) = oneshot::channel();
-        match self.mailbox.push(Command::Send(record, slot)) {
-            Err(Command::Send(record, _)) => Err(TrySendError { record, refusal: self.closed() }),
-            _ => Ok(DeliveryFuture { outcome }),
-        }
+        let offered = self.mailbox.offer(self.context.now(), record);
+        offered.map(|outcome| DeliveryFuture { outcome }).map_err(|(mut record, rejection)| {
+            record.content.timestamp = given;
+            (record, rejection)
+        })
     }
 
     /// Warns once. The record is still sent, because this host's clock may be the wrong one (W5).
@@ -315,18 +340,22 @@ impl Producer {
         }
     }
 
-    fn closed(&self) -> Refusal {
-        Refusal::new(Reason::InvalidArgument, "the producer is closed", &*self.topic, "create a new producer")
-    }
-
-    fn busy(&self) -> Refusal {
-        let what = "the producer's buffer is full";
-        Refusal::new(
-            Reason::Busy,
-            what,
-            &*self.topic,
-            "retry when buffered records have completed, or use `send`, which waits",
-        )
+    fn refusal(&self, rejection: Rejection) -> Refusal {
+        match rejection {
+            Rejection::Closed => {
+                Refusal::new(Reason::InvalidArgument, "the producer is closed", &*self.topic, "create a new producer")
+            }
+            Rejection::Full(Full::Wait(_)) => {
+                let action = "retry when buffered records have completed, or use `send`, which waits";
+                Refusal::new(Reason::Busy, "the producer's buffer is full", &*self.topic, action)
+            }
+            Rejection::Full(Full::Stuck(partition)) => Refusal::new(
+                Reason::Busy,
+                "not sent, because the partition acknowledges nothing and its share of the producer's buffer is full",
+                format!("{}/{}", self.topic, partition.get()),
+                "go on with other keys, and send this record again before later ones with its key; see `quorate why`",
+            ),
+        }
     }
 
     /// Waits until every record sent before this call has an outcome. Returns false if the timeout expires first.
