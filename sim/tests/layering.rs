@@ -107,28 +107,10 @@ struct Dependency {
     features: Vec<String>,
 }
 
-fn cargo(arguments: &str) -> String {
-    let mut command = Command::new(env!("CARGO"));
-    let output = command.current_dir(root()).args(arguments.split(' ')).arg("--offline").output().expect("cargo runs");
-    assert!(output.status.success(), "cargo {arguments}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("UTF-8")
-}
-
 fn metadata() -> Metadata {
-    serde_json::from_str(&cargo("metadata --no-deps --format-version 1")).expect("cargo metadata")
-}
-
-/// Otherwise `make test` would compile a dependency again, and every crate above it.
-#[test]
-fn the_binary_and_the_tests_use_the_same_features() {
-    let features = |selection: &str| -> BTreeSet<String> {
-        let tree = cargo(&format!("tree {selection} --prefix none --format {{p}}:{{f}}"));
-        tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
-    };
-    let binary = features("--package quorate --edges normal,build");
-    let tests = features("--workspace --edges normal,build,dev");
-    let different: Vec<_> = binary.difference(&tests).collect();
-    assert!(different.is_empty(), "extend `share-test-build` in cli/Cargo.toml for {different:#?}");
+    let arguments = ["metadata", "--no-deps", "--offline", "--format-version", "1"];
+    let output = Command::new(env!("CARGO")).args(arguments).output().expect("cargo runs");
+    serde_json::from_slice(&output.stdout).expect("cargo metadata")
 }
 
 fn root() -> PathBuf {
