@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::refusals::unreadable;
 use super::request::{Caller, PartitionRef};
 use super::Broker;
-use crate::limits::{Connection, ResponseReservation};
+use crate::limits::{Connection, OversizeReservation, ResponseReservation};
 use crate::read::catch_up::{BatchRead, ReadLimit};
 use crate::read::partition_view::{PartitionView, TailRead};
 use crate::storage::StorageError;
@@ -130,6 +130,17 @@ pub struct Watermarks {
     pub high: Offset,
 }
 
+/// The result of one read of a long poll.
+enum Attempt {
+    Done(FetchResponse),
+    /// The response exceeds the connection's share of memory.
+    NeedsMemory {
+        bytes: u64,
+        from_segments: bool,
+    },
+    NeedsRecords,
+}
+
 impl Broker {
     /// What a fetch without records would report now. It reserves no memory, so it is cheap for many idle partitions.
     ///
@@ -191,11 +202,8 @@ impl Broker {
         deadline: Instant,
     ) -> Result<FetchResponse, Refusal> {
         // Gaps appear only before the partition serves.
-        let remote = view.remote();
-        let offset = remote.skip_gap(request.offset);
-        let decoded = request.format == FetchFormat::Records;
-        let max_bytes = request.max_bytes.min(if decoded { MAX_RECORD_BYTES } else { MAX_BATCH_BYTES });
-        let (catch_up, oversize, socket) = (&self.backend.catch_up, &connection.responses.oversize, &connection.socket);
+        let offset = view.remote().skip_gap(request.offset);
+        let oversize = &connection.responses.oversize;
         let mut closing = self.closing();
         let mut oversize_reserved = None;
         loop {
@@ -204,81 +212,97 @@ impl Broker {
             changed.as_mut().enable();
             // A deposed or fenced leader ends its long polls.
             self.check_serving(view)?;
-            let mut reservation = connection.responses.reserve(max_bytes as u64);
             // Crossing a gap is progress, which a consumer that reads up to the end is waiting for.
             let expired = offset > request.offset || Instant::now() >= deadline || *closing.borrow();
-            // Never wait for more than the response can hold.
-            let min_bytes = if expired { 0 } else { request.min_bytes.min(reservation.bytes()) };
-            // Decoded records are copies and do not pin their block, so they can be cut to the reservation.
-            let requested = if decoded { reservation.bytes() } else { max_bytes };
-            let limit = ReadLimit { requested, reserved: reservation.bytes() };
-
-            let (state, tail) = view.read(offset, limit.reserved.min(MAX_TAIL_BYTES.max(min_bytes)), min_bytes);
-            if offset > state.high_watermark || offset < state.low_watermark {
-                return Err(out_of_range(view, offset, state));
-            }
-            // A catch-up read returns at least a whole block. Reserve for it first, so that it is not read twice.
-            let from_segments = matches!(tail, TailRead::Miss);
-            let may_overflow = from_segments && !reservation.fits(requested) && offset >= view.local_start();
-            let block = if may_overflow { requested.min(catch_up.min_read_bytes(view.storage_id, offset)) } else { 0 };
-            if oversize_reserved.is_none() && !reservation.fits(block) {
-                drop(reservation);
-                oversize_reserved = Some(oversize.reserve_for_catch_up(block as u64, socket).await);
-                continue;
-            }
-
-            let found = self.read(view, offset, limit, tail).await?;
-            let unsent = found.as_ref().filter(|_| from_segments).map(|found| catch_up.unsent(view.storage_id, found));
-            // If more records exist already, another limit has cut the read short and waiting would not help.
-            let enough = |found: &BatchRead| found.length >= min_bytes || found.next < state.high_watermark;
-            if !expired && !found.as_ref().is_some_and(enough) {
-                // An idle long poll holds no memory.
-                drop((reservation, found, unsent, oversize_reserved.take()));
-                tokio::select! {
+            // An attempt that fails has released its buffers and its memory, so a waiting long poll holds none.
+            match self.attempt(view, connection, request, offset, expired, oversize_reserved.take()).await? {
+                Attempt::Done(response) => return Ok(response),
+                Attempt::NeedsMemory { bytes, from_segments: true } => {
+                    oversize_reserved = Some(oversize.reserve_for_catch_up(bytes, &connection.socket).await);
+                }
+                Attempt::NeedsMemory { bytes, from_segments: false } => {
+                    oversize_reserved = Some(oversize.reserve(bytes, &connection.socket).await);
+                }
+                Attempt::NeedsRecords => tokio::select! {
                     () = changed => {}
                     () = tokio::time::sleep_until(deadline) => {}
                     _ = closing.wait_for(|closing| *closing) => {}
-                }
-                continue;
+                },
             }
-
-            let (batches, end) = found.map_or((Vec::new(), offset), |found| (found.buffers, found.next));
-            let (payload, next_offset) = if decoded {
-                decode(batches, offset, max_bytes).map_err(|bad| corrupt_batch(view, &bad))?
-            } else {
-                (FetchPayload::Batches(batches), end)
-            };
-            let size = payload.size();
-            if !reservation.fits(size) {
-                let Some(permit) = oversize.try_acquire(size as u64, oversize_reserved.take()) else {
-                    // Release the buffers before waiting for memory, then retry the read. It may find more records.
-                    drop((payload, reservation, unsent));
-                    let bytes = (size * 2).max(block) as u64;
-                    oversize_reserved = Some(match from_segments {
-                        true => oversize.reserve_for_catch_up(bytes, socket).await,
-                        false => oversize.reserve(bytes, socket).await,
-                    });
-                    continue;
-                };
-                reservation.oversize = Some(oversize.track(permit, socket));
-            }
-            reservation.resize(size);
-            if let Some(unsent) = unsent {
-                unsent.confirm(next_offset);
-            }
-            connection.fetch_quota.charge(size as u64, self.now());
-            let next_offset = remote.skip_gap(next_offset);
-            let high_watermark = state.high_watermark.max(next_offset);
-            return Ok(FetchResponse {
-                payload,
-                next_offset,
-                readable_end: high_watermark,
-                high_watermark,
-                low_watermark: state.low_watermark,
-                term: state.term,
-                reservation,
-            });
         }
+    }
+
+    /// Reads once at `offset`. An `expired` fetch is content with any number of records.
+    async fn attempt(
+        &self,
+        view: &PartitionView,
+        connection: &Connection,
+        request: &FetchRequest,
+        offset: Offset,
+        expired: bool,
+        oversize_reserved: Option<OversizeReservation>,
+    ) -> Result<Attempt, Refusal> {
+        let catch_up = &self.backend.catch_up;
+        let oversize = &connection.responses.oversize;
+        let decoded = request.format == FetchFormat::Records;
+        let max_bytes = request.max_bytes.min(if decoded { MAX_RECORD_BYTES } else { MAX_BATCH_BYTES });
+        let mut reservation = connection.responses.reserve(max_bytes as u64);
+        // Never wait for more than the response can hold.
+        let min_bytes = if expired { 0 } else { request.min_bytes.min(reservation.bytes()) };
+        // Decoded records are copies and do not pin their block, so they can be cut to the reservation.
+        let requested = if decoded { reservation.bytes() } else { max_bytes };
+        let limit = ReadLimit { requested, reserved: reservation.bytes() };
+
+        let (state, tail) = view.read(offset, limit.reserved.min(MAX_TAIL_BYTES.max(min_bytes)), min_bytes);
+        if offset > state.high_watermark || offset < state.low_watermark {
+            return Err(out_of_range(view, offset, state));
+        }
+        // A catch-up read returns at least a whole block. Reserve for it first, so that it is not read twice.
+        let from_segments = matches!(tail, TailRead::Miss);
+        let may_overflow = from_segments && !reservation.fits(requested) && offset >= view.local_start();
+        let block = if may_overflow { requested.min(catch_up.min_read_bytes(view.storage_id, offset)) } else { 0 };
+        if oversize_reserved.is_none() && !reservation.fits(block) {
+            return Ok(Attempt::NeedsMemory { bytes: block as u64, from_segments: true });
+        }
+
+        let found = self.read(view, offset, limit, tail).await?;
+        let unsent = found.as_ref().filter(|_| from_segments).map(|found| catch_up.unsent(view.storage_id, found));
+        // If more records exist already, another limit has cut the read short and waiting would not help.
+        let enough = |found: &BatchRead| found.length >= min_bytes || found.next < state.high_watermark;
+        if !expired && !found.as_ref().is_some_and(enough) {
+            return Ok(Attempt::NeedsRecords);
+        }
+
+        let (batches, end) = found.map_or((Vec::new(), offset), |found| (found.buffers, found.next));
+        let (payload, next_offset) = if decoded {
+            decode(batches, offset, max_bytes).map_err(|bad| corrupt_batch(view, &bad))?
+        } else {
+            (FetchPayload::Batches(batches), end)
+        };
+        let size = payload.size();
+        if !reservation.fits(size) {
+            let Some(permit) = oversize.try_acquire(size as u64, oversize_reserved) else {
+                // The next attempt may find more records.
+                return Ok(Attempt::NeedsMemory { bytes: (size * 2).max(block) as u64, from_segments });
+            };
+            reservation.oversize = Some(oversize.track(permit, &connection.socket));
+        }
+        reservation.resize(size);
+        if let Some(unsent) = unsent {
+            unsent.confirm(next_offset);
+        }
+        connection.fetch_quota.charge(size as u64, self.now());
+        let next_offset = view.remote().skip_gap(next_offset);
+        let high_watermark = state.high_watermark.max(next_offset);
+        Ok(Attempt::Done(FetchResponse {
+            payload,
+            next_offset,
+            readable_end: high_watermark,
+            high_watermark,
+            low_watermark: state.low_watermark,
+            term: state.term,
+            reservation,
+        }))
     }
 
     /// Returns the tail cache's result, or reads the segments after a miss. `None`: no record is at `offset` yet.

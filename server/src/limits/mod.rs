@@ -21,7 +21,7 @@ use std::time::Duration;
 
 pub use byte_semaphore::{BytePermit, ByteSemaphore};
 pub use connection::{Connection, PublishWindow, WindowPermit};
-pub use oversize::{OversizeBudget, OversizePermit};
+pub use oversize::{OversizeBudget, OversizePermit, OversizeReservation};
 pub use quota::{Quota, QuotaAccount, QuotaAccounts, QuotaExceeded, QuotaPermit, SharedQuota};
 pub use response_budget::{ResponseBudget, ResponseReservation};
 pub use response_queue::{ResponseQueue, ResponseStream};
