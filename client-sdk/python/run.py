@@ -37,7 +37,7 @@ def environment(folder: pathlib.Path) -> pathlib.Path:
     if not ready.exists() or ready.read_text() != wanted:
         venv.create(folder, with_pip=True, clear=True)
         install = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--only-binary", ":all:"]
-        subprocess.run([*install, *PACKAGES], check=True)
+        subprocess.run([*install, "--no-compile", *PACKAGES], check=True)
         ready.write_text(wanted)
     return python
 

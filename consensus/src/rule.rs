@@ -77,6 +77,8 @@ pub enum Rule {
     SlowLeaderMoves,
     /// S4: a leader's links count as slow only if the followers reach each other well.
     SlowLinkWitness,
+    /// The directory accepts only feature levels that this version supports. Tests disable it to stage an upgrade.
+    KnownFeatureLevel,
     /// A retried administrative call is answered without being executed again.
     IdempotentAdminCalls,
     /// L3: a lease is renewed only once a majority confirmed that this observer still leads.

@@ -27,7 +27,7 @@ def environment(folder: pathlib.Path, requirements: pathlib.Path) -> pathlib.Pat
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not ready.exists() or ready.read_text() != requirements.read_text():
             venv.create(folder, with_pip=True, clear=True)
-            install = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
+            install = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
             subprocess.run([*install, "--only-binary", ":all:", "-r", requirements], check=True)
             ready.write_text(requirements.read_text())
     return python

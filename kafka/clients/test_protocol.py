@@ -100,13 +100,15 @@ def test_the_sequence_numbers_of_a_rejected_batch_may_be_used_again_or_skipped()
 def test_announced_requests_that_never_arrive_block_no_producer():
     topic = create_topic()
     _, address = leader_of(topic)
+    # Its checksum is slow in Python, and the node closes a connection that sends nothing for its first 5 s.
+    large = batch([bytes(900_000)])
     stalled = [Connection(address) for _ in range(20)]
     for connection in stalled:
         connection.socket.sendall(struct.pack(">ih", 8 << 20, 0))
     with Connection(address) as node:
         # The node closes the stalled connections after 30 s.
         node.socket.settimeout(20)
-        assert node.produce(topic, batch([bytes(900_000)]))[0] == 0
+        assert node.produce(topic, large)[0] == 0
 
 
 def test_a_partition_is_read_once_however_often_a_fetch_names_it():

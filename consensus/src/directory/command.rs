@@ -16,7 +16,7 @@ use quorate_proto::time::LogTime;
 use quorate_proto::v1::{AuditRecord, Failover};
 
 use super::model::{Lease, Placement, REPLICATION_FACTOR};
-use super::schema::{required_field, CommandError, MAX_SUPPORTED_LEVEL, SCHEMA};
+use super::schema::{is_supported, required_field, CommandError, SCHEMA};
 use super::topic_command::TopicCommand;
 use super::{Directory, GroupCommand, ScalingCommand};
 
@@ -410,7 +410,7 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
 /// Decodes a feature level that this version supports.
 fn known_level(number: u32) -> Result<FeatureLevel, CommandError> {
     let level = FeatureLevel(number);
-    required_field((level <= MAX_SUPPORTED_LEVEL).then_some(level), "FinalizeLevel", "feature_level")
+    required_field(is_supported(level).then_some(level), "FinalizeLevel", "feature_level")
 }
 
 /// Encodes a node's registration. The cluster ID is omitted, because it equals the directory's.

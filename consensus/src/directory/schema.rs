@@ -5,11 +5,15 @@ use quorate_proto::convert::ConvertError;
 use quorate_proto::entry::FEATURE_LEVEL;
 use quorate_proto::ids::FeatureLevel;
 
+use crate::rule::Rule;
+
 /// Schema version of directory commands and snapshots. A build refuses any other version.
 pub const SCHEMA: u32 = 1;
 
-/// Highest feature level that a command or snapshot may name. Unit tests accept one more, to exercise an upgrade.
-pub(super) const MAX_SUPPORTED_LEVEL: FeatureLevel = FeatureLevel(FEATURE_LEVEL.0 + cfg!(test) as u32);
+/// Whether a command or a snapshot may name this feature level.
+pub(super) fn is_supported(level: FeatureLevel) -> bool {
+    level <= FEATURE_LEVEL || !Rule::KnownFeatureLevel.is_enforced()
+}
 
 /// A command that this version cannot decode. The observer must stop, because skipping it would make it diverge.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

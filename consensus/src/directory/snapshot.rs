@@ -17,7 +17,7 @@ use quorate_proto::v1::Failover;
 
 use super::command::{registration_from_wire, registration_to_wire};
 use super::model::Lease;
-use super::schema::{MAX_SUPPORTED_LEVEL, SCHEMA};
+use super::schema::{is_supported, SCHEMA};
 use super::topic_command::millis;
 use super::{AuditLog, ConsumerGroups, Deletion, Directory, Node, Partition, Scaling, Task, Topic};
 
@@ -186,7 +186,7 @@ fn topic_from_wire(raw: wire::TopicRecord) -> Result<Topic, SnapshotDecodeError>
 }
 
 fn known_level(number: u64) -> Result<FeatureLevel, SnapshotDecodeError> {
-    let level = u32::try_from(number).map(FeatureLevel).ok().filter(|level| *level <= MAX_SUPPORTED_LEVEL);
+    let level = u32::try_from(number).map(FeatureLevel).ok().filter(|level| is_supported(*level));
     level.map(|level| level.max(FIRST_LEVEL)).ok_or(SnapshotDecodeError::Level(number))
 }
 

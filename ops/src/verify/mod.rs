@@ -301,6 +301,6 @@ mod tests {
         let with = |third| agreement(&[result("a", 9, "x"), result("b", 9, "x"), third], 9).map_err(|e| e.to_string());
         assert_eq!(with(result("c", 9, "x")), Ok(15));
         assert_eq!(with(result("c", 9, "y")), Err("c: its records differ from those of the other replicas".to_owned()));
-        assert_eq!(with(result("c", 8, "x")), Err("c has no digest at offset 9".to_owned()));
+        assert_eq!(with(result("c", 8, "x")), Err("c: no digest at offset 9".to_owned()));
     }
 }

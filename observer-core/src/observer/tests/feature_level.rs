@@ -1,5 +1,6 @@
 //! Tests of the feature level. A new cluster starts at the highest common level; an upgrade waits for an operator.
 
+use quorate_consensus::rule::Rule;
 use quorate_proto::entry::FIRST_LEVEL;
 
 use super::harness::{hello, TestCluster};
@@ -25,6 +26,7 @@ fn restart_node(cluster: &mut TestCluster, node: u64, incarnation: u64, level: F
 
 #[test]
 fn a_new_cluster_starts_at_the_highest_common_level() {
+    let _disabled = Rule::KnownFeatureLevel.disable();
     let mut cluster = TestCluster::new();
     upgrade_observers(&mut cluster);
     cluster.nodes.values_mut().for_each(|node| node.hello.feature_level = NEXT_LEVEL);
@@ -35,6 +37,7 @@ fn a_new_cluster_starts_at_the_highest_common_level() {
 
 #[test]
 fn an_upgrade_can_be_rolled_back_until_an_operator_finalizes_it() {
+    let _disabled = Rule::KnownFeatureLevel.disable();
     let mut cluster = TestCluster::serving(1);
     upgrade_observers(&mut cluster);
     cluster.run(MS(500));
