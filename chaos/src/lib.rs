@@ -6,7 +6,7 @@
 //! - [`audit`]: reads a load back and accounts for every record.
 //! - [`group`]: a consumer group of real processes, and its audit.
 //! - [`kafka`]: a load of real Kafka clients, and its audit.
-//! - [`measure`]: latency, gaps, resource usage, metrics and failover statistics.
+//! - [`measure`]: latency, gaps, resource usage and metrics.
 //!
 //! The commands that are built from them:
 //! - [`mod@bench`]: `quorate bench`.

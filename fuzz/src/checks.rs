@@ -27,9 +27,12 @@ pub fn read_stored_batches(mut bytes: Bytes) {
 
 /// Runs the queries that clients can make on a partition's state.
 pub fn query_partition(partition: &Partition) {
-    let (offsets, log, group) = (partition.offsets(), partition.bounds(), samples::GROUP.parse().expect("a name"));
+    let offsets = partition.offsets();
+    let log = partition.bounds();
+    let gaps = partition.remote().gaps();
+    let group = samples::GROUP.parse().expect("a name");
     let _ = (partition.key_horizon(log.time), partition.key_age(log.time), partition.producer(samples::PRODUCER));
-    let _ = (offsets.lag(&group, log), offsets.describe(&group, log));
+    let _ = (offsets.lag(&group, log, &gaps), offsets.describe(&group, log, &gaps));
     for offset in [log.low, Offset(1), log.high] {
         let _ = offsets.trace(offset, &[], log);
     }

@@ -1,6 +1,7 @@
 //! The exact audit of a load: compares every outcome that the client saw with what is in the log.
 //!
 //! - `ledger`: the outcome of each record, and the counts of lost, duplicate and reordered ones.
+//! - [`payload`]: the self-describing payload that the audit checks.
 //! - `reader`: reads a topic back into the ledger.
 
 mod ledger;

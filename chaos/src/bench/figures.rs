@@ -27,7 +27,7 @@ pub struct LadderFigures {
     pub skipped_rates: Vec<f64>,
 }
 
-/// One rate of a ladder. The fields are defined by [`Report`].
+/// One rate of a ladder. The fields are defined by [`Report`](super::Report).
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct LadderStep {
     /// Records per second that were offered.

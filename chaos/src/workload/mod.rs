@@ -2,7 +2,6 @@
 //!
 //! - `generator`: the open loop ([`OpenLoop`]) and the closed loop ([`closed_loop`]).
 //! - `spec` and `source`: the parameters of a load, and the records of one producer.
-//! - [`payload`]: the self-describing payload that the audit checks.
 //! - [`orders`]: sample CSV rows for `quorate dev` and the tests.
 
 mod generator;

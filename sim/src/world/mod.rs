@@ -1,7 +1,7 @@
 //! One simulated run: three data nodes, three observers, a client, a network and a fault plan, in virtual time on one
 //! thread. The cores are production code; this module stands in for their shells.
 //!
-//! - `event`, `event_queue`: scheduling and dispatch.
+//! - `event`, `payload`, `event_queue`: scheduling and dispatch.
 //! - `node`, `observer`, `connections`: the shells of the servers and the streams between them.
 //! - `workload`: the applications that publish, consume, read and look up keys.
 //! - `faults`: fault injection and the simulated operator.

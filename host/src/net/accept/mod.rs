@@ -1,6 +1,6 @@
 //! Binds listeners and accepts every incoming connection.
 //!
-//! - `acceptor.rs`: the accept loop, and the limits on the number of connections.
+//! - `acceptor.rs`: the accept loop. `usage.rs`: the limits on the number of connections.
 //! - `admission.rs`: the greeting or the TLS handshake of a new connection, and its timeout.
 //! - `connection.rs`: the connection that a server gets, and what is known about its client.
 

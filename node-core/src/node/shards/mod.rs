@@ -9,7 +9,7 @@
 //! that the hello precedes the messages of the other shards.
 //!
 //! - `routing`: which shards get an event.
-//! - `exchange`: the few figures that shards tell each other.
+//! - `summary`, `exchange`: the few figures that shards tell each other.
 //! - `trust`: when all shards have recovered from a suspect WAL.
 
 mod exchange;

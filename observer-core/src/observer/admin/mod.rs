@@ -9,7 +9,7 @@
 //! - `access`: change users, roles and rules.
 //! - `feature_level`: finalize an upgrade.
 //! - `explain`: collects the input of [`why`](crate::why).
-//! - `lookup`, `plan_token`: helpers for the above.
+//! - `lookup`: helpers for the above.
 
 pub mod accept_time;
 pub mod access;

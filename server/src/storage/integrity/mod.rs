@@ -1,6 +1,6 @@
 //! Detecting damaged and lost data.
 //!
-//! - `checksums`: verifies one file; `scrub`: does so for all files in the background (protocol B6);
+//! - `scrub`: verifies the checksums of all files in the background (protocol B6);
 //! - `verify`: recomputes a partition's digest chain, for `quorate verify`;
 //! - `extent`: finds the newest entry in the segments, to detect a WAL that has lost entries (protocol B2).
 
