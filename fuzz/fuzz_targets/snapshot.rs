@@ -77,7 +77,7 @@ fn restore_partition(stored: Bytes, key_runs: Vec<Bytes>) {
     let _ = key_blocks(&checkpoint.state);
     let Ok(partition) = Partition::restore("topic/0", &checkpoint.state, key_runs.clone()) else { return };
     assert_eq!(checkpoint.digest(), Some(partition.digest()));
-    assert_eq!(checkpoint.low_watermark(), partition.low_watermark());
+    assert_eq!(checkpoint.local_start(), partition.remote().local_start().max(partition.low_watermark()));
     checks::query_partition(&partition);
     let again = Partition::restore("topic/0", &partition.state_bytes(), key_runs);
     assert_eq!(again.expect("a replica can read its own checkpoint").state(), partition.state());
