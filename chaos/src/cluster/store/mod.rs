@@ -103,7 +103,7 @@ impl PrivateStore {
         vec![
             ("QUORATE_OBJECT_STORE_URL", self.url.clone()),
             ("QUORATE_UPLOAD_INTERVAL_S", upload_interval.as_secs().to_string()),
-            ("QUORATE_TAIL_CACHE_BYTES", TAIL_CACHE_BYTES.to_string()),
+            ("QUORATE_MEMORY_TAIL_CACHE_BYTES", TAIL_CACHE_BYTES.to_string()),
         ]
     }
 

@@ -30,7 +30,7 @@ fn start(url: &str, mut environment: Environment) -> Cluster {
     let settings = [
         ("QUORATE_OBJECT_STORE_URL", url),
         ("QUORATE_UPLOAD_INTERVAL_S", "1"),
-        ("QUORATE_TAIL_CACHE_BYTES", "1048576"),
+        ("QUORATE_MEMORY_TAIL_CACHE_BYTES", "1048576"),
     ];
     environment.extend(settings.map(|(name, value)| (name, value.to_owned())));
     Cluster::start_with(LaunchOptions { environment, ..binary().into() }, "never").unwrap_or_else(|e| panic!("{e}"))
