@@ -15,6 +15,7 @@ use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 
 use crate::connect::{connect, Connection};
 use crate::error::{describe, BucketError};
+use crate::retry::Retries;
 
 /// A request may take this long, and one more second for each [`MIN_BYTES_PER_SECOND`] that it transfers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,6 +33,7 @@ const OBJECTS_PER_REQUEST: usize = 1_000;
 pub struct Bucket {
     connection: Arc<Connection>,
     prefix: Path,
+    retries: Arc<Retries>,
 }
 
 impl Bucket {
@@ -43,13 +45,19 @@ impl Bucket {
     pub fn open(url: &str) -> Result<Self, BucketError> {
         let connection =
             connect(url).map_err(|what| BucketError::Invalid(format!("invalid object store URL: {what}")))?;
-        Ok(Self { prefix: connection.prefix.clone(), connection: Arc::new(connection) })
+        Ok(Self { prefix: connection.prefix.clone(), connection: Arc::new(connection), retries: Arc::default() })
+    }
+
+    /// Repeats each request other than [`Self::create`] for up to `window` while its failure may pass.
+    #[must_use]
+    pub fn with_retries(&self, window: Duration) -> Self {
+        Self { retries: Arc::new(Retries::within(window)), ..self.clone() }
     }
 
     /// A folder within this one.
     #[must_use]
     pub fn folder(&self, name: impl ToString) -> Self {
-        Self { connection: Arc::clone(&self.connection), prefix: self.path(&name.to_string()) }
+        Self { prefix: self.path(&name.to_string()), ..self.clone() }
     }
 
     /// The folder that a `file://` URL names. It must exist, so that an unmounted volume counts as an outage.
@@ -129,7 +137,7 @@ impl Bucket {
     /// # Errors
     /// `Unavailable`.
     pub async fn replace(&self, name: &str, data: Bytes) -> Result<(), BucketError> {
-        self.put(name, data, PutMode::Overwrite).await
+        self.retries.run(|| self.put(name, data.clone(), PutMode::Overwrite)).await
     }
 
     async fn put(&self, name: &str, data: Bytes, mode: PutMode) -> Result<(), BucketError> {
@@ -144,8 +152,8 @@ impl Bucket {
     /// # Errors
     /// `Missing`.
     pub async fn get(&self, name: &str) -> Result<Bytes, BucketError> {
-        let data =
-            self.request("read", name, 0, async { self.store().get(&self.path(name)).await?.bytes().await }).await?;
+        let read = || async { self.store().get(&self.path(name)).await?.bytes().await };
+        let data = self.retries.run(|| self.request("read", name, 0, read())).await?;
         counter!("quorate_object_store_read_bytes_total").increment(data.len() as u64);
         Ok(data)
     }
@@ -156,7 +164,7 @@ impl Bucket {
     /// `Missing`; `Corrupt` if the object is too short.
     pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
         let (path, length) = (self.path(name), range.end.saturating_sub(range.start));
-        let read = async {
+        let read = || async {
             match self.store().get_range(&path, range.clone()).await {
                 // The library has no error of its own for a range beyond the end.
                 Err(Error::Generic { .. })
@@ -167,7 +175,7 @@ impl Bucket {
                 result => result,
             }
         };
-        let data = self.request("read", name, length, read).await?;
+        let data = self.retries.run(|| self.request("read", name, length, read())).await?;
         counter!("quorate_object_store_read_bytes_total").increment(data.len() as u64);
         if data.len() as u64 != length {
             return Err(BucketError::Corrupt(self.url_of(name), format!("it ends before byte {}", range.end)));
@@ -180,7 +188,12 @@ impl Bucket {
     /// # Errors
     /// `Unavailable`.
     pub async fn list(&self) -> Result<Vec<(String, u64)>, BucketError> {
-        let (mut objects, mut found) = (self.store().list(Some(&self.prefix)), Vec::new());
+        self.retries.run(|| self.list_once()).await
+    }
+
+    async fn list_once(&self) -> Result<Vec<(String, u64)>, BucketError> {
+        let mut objects = self.store().list(Some(&self.prefix));
+        let mut found = Vec::new();
         loop {
             let next: Vec<_> =
                 self.request("list", "", 0, objects.by_ref().take(OBJECTS_PER_REQUEST).try_collect()).await?;
@@ -196,7 +209,8 @@ impl Bucket {
     /// # Errors
     /// `Unavailable`.
     pub async fn folders(&self) -> Result<Vec<String>, BucketError> {
-        let listed = self.request("list", "", 0, self.store().list_with_delimiter(Some(&self.prefix))).await?;
+        let list = || self.request("list", "", 0, self.store().list_with_delimiter(Some(&self.prefix)));
+        let listed = self.retries.run(list).await?;
         Ok(listed.common_prefixes.iter().filter_map(|folder| self.relative(folder)).collect())
     }
 
@@ -210,13 +224,17 @@ impl Bucket {
     /// `Unavailable`.
     pub async fn delete(&self, names: &[String]) -> Result<(), BucketError> {
         for names in names.chunks(OBJECTS_PER_REQUEST) {
-            let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
-            let results = self.store().delete_stream(stream::iter(paths).boxed());
-            let results = results
-                .map(|result| result.map(drop).or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) }));
-            self.request("delete", "", 0, results.try_collect::<()>()).await?;
+            self.retries.run(|| self.delete_once(names)).await?;
         }
         Ok(())
+    }
+
+    async fn delete_once(&self, names: &[String]) -> Result<(), BucketError> {
+        let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
+        let results = self.store().delete_stream(stream::iter(paths).boxed());
+        let results = results
+            .map(|result| result.map(drop).or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) }));
+        self.request("delete", "", 0, results.try_collect::<()>()).await
     }
 
     /// Deletes this folder with everything in it. Returns the number of objects.

@@ -1,10 +1,12 @@
 use bytes::Bytes;
 use quorate_proto::ids::{ClusterId, PartitionNo, Term, TopicId};
-use quorate_proto::internal::Manifest;
+use quorate_proto::internal::{Extent, Manifest};
 use quorate_proto::tiering::{JobId, ObjectName};
 
-use crate::recovery::list_topics;
+use crate::recovery::{list_topics, Attempt};
 use crate::{Bucket, BucketError, PartitionFolder};
+
+const JOB: JobId = JobId { term: Term(1), sequence: 1 };
 
 fn bucket() -> (tempfile::TempDir, Bucket) {
     let dir = tempfile::tempdir().unwrap();
@@ -74,14 +76,65 @@ async fn a_topic_with_a_lost_or_implausible_manifest_is_listed_but_not_recovered
     ] {
         let (_dir, bucket) = bucket();
         let folder = PartitionFolder::new(&bucket.folder(ClusterId(1)), TopicId(1), PartitionNo(0));
-        folder.create(ObjectName::Segment(Default::default(), JobId::default()), Bytes::new()).await.unwrap();
+        folder.create(ObjectName::Segment(Default::default(), JOB), Bytes::new()).await.unwrap();
         if let Some(manifest) = manifest {
             folder.write_manifest(ObjectName::RECOVERY, &manifest).await.unwrap();
         }
         let topics = list_topics(&bucket).await.unwrap();
+        assert!(!topics[0].is_unfinished_copy);
         let error = topics[0].manifests(&bucket, &Default::default()).await.unwrap_err().cause;
         assert!(error.is_damage() && error.to_string().contains(symptom), "{error}");
     }
+}
+
+#[tokio::test]
+async fn either_copy_of_a_manifest_or_a_page_is_enough_and_restores_the_other() {
+    let (dir, bucket) = bucket();
+    let folder = PartitionFolder::new(&bucket, TopicId(1), PartitionNo(0));
+    let segments = vec![Extent { base: 0, end: 5, ..Extent::default() }];
+    let page = folder.write_page(JOB, segments.clone()).await.unwrap();
+    let manifest = Manifest { end: 5, extents: vec![page.clone()], ..Manifest::default() };
+    folder.write_manifest(ObjectName::Manifest(JOB), &manifest).await.unwrap();
+    for name in [page.name(), ObjectName::Manifest(JOB)] {
+        for prefix in ["", "spare-"] {
+            let path = dir.path().join(format!("{}/0/{prefix}{name}", TopicId(1)));
+            let intact = std::fs::read(&path).unwrap();
+            let mut flipped = intact.clone();
+            flipped[intact.len() - 6] ^= 1;
+            for content in [None, Some(&flipped[..]), Some(&intact[..7])] {
+                content.map_or_else(|| std::fs::remove_file(&path), |bytes| std::fs::write(&path, bytes)).unwrap();
+                assert_eq!(folder.newest_manifest().await.unwrap().as_ref(), Some(&manifest));
+                assert_eq!(folder.segments_of(&page).await.unwrap(), segments);
+                assert!(folder.mend(name).await.unwrap().is_some_and(|damage| damage.is_damage()));
+                assert_eq!(std::fs::read(&path).unwrap(), intact);
+            }
+        }
+        assert_eq!(folder.mend(name).await, Ok(None));
+    }
+    folder.delete(&[page.name(), ObjectName::Manifest(JOB)]).await.unwrap();
+    assert_eq!(bucket.list().await, Ok(Vec::new()));
+    assert!(folder.mend(page.name()).await.unwrap_err().is_damage());
+}
+
+#[tokio::test]
+async fn an_attempt_is_continued_until_its_topic_is_created_and_its_copies_are_no_topic() {
+    let (_dir, bucket) = bucket();
+    let cluster = bucket.folder(ClusterId(1));
+    let open = |name| Attempt::open(&cluster, TopicId(7), name);
+    let first = open("default/ledger").await.unwrap();
+    assert_eq!(open("default/ledger").await.unwrap().topic(), first.topic());
+    assert_ne!(open("default/other").await.unwrap().topic(), first.topic());
+
+    let folder = PartitionFolder::new(&cluster, first.topic(), PartitionNo(0));
+    folder.create(ObjectName::Segment(Default::default(), JobId::default()), Bytes::new()).await.unwrap();
+    assert!(list_topics(&bucket).await.unwrap()[0].is_unfinished_copy);
+    folder.write_manifest(ObjectName::RECOVERY, &Manifest { recovered_at_us: 1, ..Manifest::default() }).await.unwrap();
+    assert!(list_topics(&bucket).await.unwrap()[0].is_unfinished_copy);
+
+    first.forget().await.unwrap();
+    assert_ne!(open("default/ledger").await.unwrap().topic(), first.topic());
+    folder.write_manifest(ObjectName::Manifest(JOB), &Manifest::default()).await.unwrap();
+    assert!(!list_topics(&bucket).await.unwrap()[0].is_unfinished_copy);
 }
 
 #[test]

@@ -117,6 +117,10 @@ pub enum Rule {
     SweepSparesNewer,
     /// T5: a recovered partition skips the offsets that the lost cluster may have used.
     RecoverySkipsOffsets,
+    /// T6: a recovered partition has the keys and the voids of its source.
+    RecoveryRestoresKeys,
+    /// I9: a key whose record may have been lost is never reported as void or unseen.
+    LostKeysStayUnknown,
 }
 
 impl Rule {

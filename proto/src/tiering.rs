@@ -1,19 +1,21 @@
 //! The objects of tiered storage: their IDs, and their names within a partition's folder (protocol T2).
 
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::groups::{GroupName, OffsetSet};
+use crate::hash::KeyHash;
 use crate::ids::{Offset, Term, TopicId};
-use crate::internal::{Extent, Manifest};
+use crate::internal::{CommittedOffset, Extent, Manifest, VoidKeys};
 use crate::time::LogTime;
 use crate::v1::{TieringStatus, TopicRecovery};
 
 /// A recovered partition ends at this offset at most. Kafka's offsets are signed, and the partition must be able to grow.
 pub const RECOVERED_END_MAX: u64 = 1 << 62;
 
-/// A recovery skips this many offsets after the last one that the manifest knows of (protocol T5). At a million records
-/// per second, the lost cluster would have needed 71 minutes without writing a manifest to reach the new offsets.
+/// A recovery whose clock is behind its source's skips this many offsets after the last known one (protocol T5). At a
+/// million records per second, the source would have needed 71 minutes without writing a manifest to get there.
 pub const RECOVERY_GAP: u64 = 1 << 32;
 
 /// What distinguishes the creation of a topic from the bucket (protocol T5).
@@ -61,6 +63,8 @@ pub enum ObjectName {
     Segment(Offset, JobId),
     /// A list of segments that starts at this offset.
     Page(Offset, JobId),
+    /// A part of a recovered key window, with its number (protocol T6).
+    Keys(u64),
     /// A description of the partition. The one with the highest ID is the current one.
     Manifest(JobId),
 }
@@ -74,6 +78,7 @@ impl ObjectName {
     pub fn job(self) -> JobId {
         match self {
             Self::Segment(_, job) | Self::Page(_, job) | Self::Manifest(job) => job,
+            Self::Keys(sequence) => JobId { term: Term::ZERO, sequence },
         }
     }
 
@@ -86,6 +91,7 @@ impl ObjectName {
         let name = match (folder, numbers.as_slice()) {
             ("segments", &[base, term, sequence]) => Self::Segment(Offset(base), job(term, sequence)),
             ("pages", &[base, term, sequence]) => Self::Page(Offset(base), job(term, sequence)),
+            ("keys", &[0, number]) => Self::Keys(number),
             ("manifests", &[term, sequence]) => Self::Manifest(job(term, sequence)),
             _ => return None,
         };
@@ -98,6 +104,7 @@ impl fmt::Display for ObjectName {
         match self {
             Self::Segment(base, _) => write!(f, "segments/{:020}-", base.get()),
             Self::Page(base, _) => write!(f, "pages/{:020}-", base.get()),
+            Self::Keys(_) => f.write_str("keys/"),
             Self::Manifest(_) => f.write_str("manifests/"),
         }?;
         write!(f, "{}-{}", self.job().term.get(), self.job().sequence)
@@ -167,10 +174,60 @@ impl Manifest {
             && reaches_end(last.end)
     }
 
-    /// The offset of the first record that is published after a recovery from this manifest.
+    /// The offset of the first record that is published after a recovery from this manifest: the time of the recovery,
+    /// in microseconds since 1970. No partition sustains a million records per second, so neither the source nor an
+    /// earlier recovery from it has reached that offset (protocol T5).
     #[must_use]
     pub fn resume_offset(&self) -> Offset {
-        Offset(self.end.max(self.high_watermark).saturating_add(RECOVERY_GAP))
+        let known_end = self.end.max(self.high_watermark);
+        let by_clock = u64::try_from(self.recovered_at_us).ok().filter(|offset| *offset > known_end);
+        Offset(by_clock.unwrap_or(known_end.saturating_add(RECOVERY_GAP)))
+    }
+
+    /// The numbers of the key objects. They start at the time of the recovery, so two attempts use different ones.
+    #[must_use]
+    pub fn key_object_numbers(&self) -> Range<u64> {
+        let first = self.recovered_at_us.unsigned_abs();
+        first..first + u64::from(self.key_objects)
+    }
+
+    /// A recovery restores the keys of all recovered records and voids after this log time. Zero if it restores all.
+    #[must_use]
+    pub fn keys_complete_since(&self) -> LogTime {
+        let deleted_through = match self.extents.first() {
+            Some(first) if first.base > 0 => first.first_time_us,
+            None if self.end > 0 => self.written_at_us,
+            _ => 0,
+        };
+        let dropped_through = self.voids.as_ref().map_or(0, |voids| voids.dropped_through_us);
+        LogTime(self.keys_evicted_through_us.max(deleted_through).max(dropped_through))
+    }
+
+    /// The records that a recovery delivers to this group again, because their dead letters were unsettled (protocol
+    /// T6). Dead letters of records that are not in the bucket are left out.
+    #[must_use]
+    pub fn redelivered(&self, group: &CommittedOffset) -> OffsetSet {
+        let mut offsets = OffsetSet::from_wire(&group.dead_lettered);
+        offsets.remove_range(Offset::ZERO..Offset(self.low_watermark));
+        offsets.remove_range(Offset(self.end)..Offset(u64::MAX));
+        OffsetSet::from_wire(&self.gaps).ranges().for_each(|gap| offsets.remove_range(gap));
+        offsets
+    }
+
+    /// The manifest for a `tiering` entry. The voids follow in the key objects, because they may not fit.
+    #[must_use]
+    pub fn without_voids(self) -> Self {
+        let voids = self.voids.as_ref();
+        let voids = voids.map(|voids| VoidKeys { dropped_through_us: voids.dropped_through_us, ..VoidKeys::default() });
+        Self { voids, ..self }
+    }
+}
+
+impl VoidKeys {
+    /// The keys with their log times, oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = (KeyHash, LogTime)> + '_ {
+        let hashes = self.hashes.as_chunks().0.iter().map(|bytes| KeyHash(u128::from_le_bytes(*bytes)));
+        hashes.zip(self.times_us.iter().copied().map(LogTime))
     }
 }
 
@@ -205,9 +262,24 @@ mod tests {
     }
 
     #[test]
+    fn a_later_recovery_starts_above_the_source_and_above_every_earlier_recovery() {
+        const NOW: i64 = 1_800_000_000_000_000;
+        let resume = |high_watermark, recovered_at_us| {
+            Manifest { high_watermark, recovered_at_us, ..Manifest::default() }.resume_offset().get()
+        };
+        let first = resume(50, NOW);
+        let a_minute_later = NOW + 60_000_000;
+        assert!(first > 50 + RECOVERY_GAP);
+        assert!(resume(50, a_minute_later) > first + 50_000_000, "from the same source");
+        assert!(resume(first + 7, a_minute_later) > first + 50_000_000, "from the first recovery");
+        assert_eq!(resume(first + 7, NOW - 1), first + 7 + RECOVERY_GAP, "with a clock that is behind");
+    }
+
+    #[test]
     fn only_the_names_that_quorate_writes_are_parsed() {
         let job = JobId { term: Term(3), sequence: 12 };
-        for name in [ObjectName::Segment(Offset(7), job), ObjectName::Page(Offset(0), job), ObjectName::RECOVERY] {
+        let data = [ObjectName::Segment(Offset(7), job), ObjectName::Page(Offset(0), job)];
+        for name in data.into_iter().chain([ObjectName::Keys(4), ObjectName::RECOVERY]) {
             assert_eq!(ObjectName::parse(&name.to_string()), Some(name));
         }
         assert_eq!(ObjectName::Segment(Offset(7), job).to_string(), "segments/00000000000000000007-3-12");

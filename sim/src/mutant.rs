@@ -186,6 +186,18 @@ pub const MUTANTS: &[Mutant] = &[
         &[tiered_records::NOT_REUSED],
     ),
     mutant(
+        "a recovery forgets the keys (T6)",
+        Rule::RecoveryRestoresKeys,
+        Mode::Tiering,
+        &[key_outcomes::ACROSS_RECOVERY],
+    ),
+    mutant(
+        "a key of a lost record is voided (I9)",
+        Rule::LostKeysStayUnknown,
+        Mode::Tiering,
+        &[key_outcomes::ACROSS_RECOVERY],
+    ),
+    mutant(
         "a late sweep deletes newer objects (T4)",
         Rule::SweepSparesNewer,
         Mode::Tiering,

@@ -26,6 +26,7 @@ Changes nothing. The answer is one of:
   unknown         not seen so far; it may still be in flight, and `quorate resolve` decides it
   void            it was not committed, and never will be
   outside_window  keys of that age are no longer kept (exit code 3)
+  may_be_lost     not in the log, but it may have been acknowledged and lost (exit code 3)
   indeterminate   the partition did not answer within --timeout (exit code 3)
 
 Examples:
@@ -51,7 +52,7 @@ pub struct KeyArgs {
     #[arg(long, value_name = "RECORD_KEY")]
     pub key: Option<String>,
     /// A time before the record was first sent: 2026-01-31T09:30:00Z, or how long ago (3h). Needed only if the
-    /// partition has already evicted keys
+    /// partition has evicted keys or lost records
     #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     pub created_at: Option<i64>,
 }
@@ -126,6 +127,10 @@ impl<'a> KeyQuery<'a> {
             // An SDK voids a key only in the partition of its record key.
             others.retain(|other| !matches!(other, KeyOutcome::NotSeenYet { .. }));
         }
+        if matches!(found, KeyOutcome::Voided { .. }) && self.args.key.is_some() {
+            // A recovered void is final in the partition of its record key, whatever the others have lost.
+            others.retain(|other| !matches!(other, KeyOutcome::MayBeLost { .. }));
+        }
         Ok(merge_outcomes(found, others))
     }
 
@@ -171,6 +176,7 @@ impl<'a> KeyQuery<'a> {
             KeyOutcome::OutsideWindow { window_start: remembers_since, .. } => {
                 value["retained_since_us"] = remembers_since.0.into();
             }
+            KeyOutcome::MayBeLost { lost_through, .. } => value["lost_through_us"] = lost_through.0.into(),
             KeyOutcome::Indeterminate { cause: why, .. } => {
                 value["reason"] = why.reason.as_str().into();
                 value["message"] = why.to_string().into();
@@ -218,6 +224,15 @@ impl<'a> KeyQuery<'a> {
                 );
                 (format!("{partition_name} only has keys since {}", format_timestamp(remembers_since.0)), advice)
             }
+            KeyOutcome::MayBeLost { lost_through, .. } => {
+                let advice = format!(
+                    "Records from before {} may have been lost in a recovery,\nin a break-glass, or with an earlier \
+                     topic of this name. Consumers may have\nprocessed this one. If you send it again, keep its \
+                     idempotency key.\nIf it was first sent after that time, ask again with --created-at.",
+                    format_timestamp(lost_through.0)
+                );
+                (format!("{partition_name} does not have it, but it may have been lost"), advice)
+            }
             KeyOutcome::Indeterminate { cause: why, .. } => {
                 let advice = format!(
                     "{} ({})\nThe record may or may not be committed. `quorate why {partition_name}` shows the cause; \
@@ -240,9 +255,10 @@ fn shell_quote(word: &str) -> Cow<'_, str> {
 /// Combines the answers of several partitions. A commit takes precedence, and then the least certain answer.
 fn merge_outcomes(found: KeyOutcome, others: Vec<KeyOutcome>) -> KeyOutcome {
     let weight = |outcome: &KeyOutcome| match outcome {
-        KeyOutcome::Committed { .. } => 4,
-        KeyOutcome::Indeterminate { .. } => 3,
-        KeyOutcome::OutsideWindow { .. } => 2,
+        KeyOutcome::Committed { .. } => 5,
+        KeyOutcome::Indeterminate { .. } => 4,
+        KeyOutcome::OutsideWindow { .. } => 3,
+        KeyOutcome::MayBeLost { .. } => 2,
         KeyOutcome::NotSeenYet { .. } => 1,
         KeyOutcome::Voided { .. } => 0,
     };
@@ -256,6 +272,7 @@ fn outcome_name(outcome: &KeyOutcome) -> &'static str {
         KeyOutcome::NotSeenYet { .. } => "unknown",
         KeyOutcome::Voided { .. } => "void",
         KeyOutcome::OutsideWindow { .. } => "outside_window",
+        KeyOutcome::MayBeLost { .. } => "may_be_lost",
         KeyOutcome::Indeterminate { .. } => "indeterminate",
     }
 }
@@ -263,7 +280,9 @@ fn outcome_name(outcome: &KeyOutcome) -> &'static str {
 fn exit(outcome: &KeyOutcome) -> Exit {
     match outcome {
         KeyOutcome::Committed { .. } | KeyOutcome::NotSeenYet { .. } | KeyOutcome::Voided { .. } => Exit::Ok,
-        KeyOutcome::OutsideWindow { .. } | KeyOutcome::Indeterminate { .. } => Exit::OutcomeUnknown,
+        KeyOutcome::OutsideWindow { .. } | KeyOutcome::MayBeLost { .. } | KeyOutcome::Indeterminate { .. } => {
+            Exit::OutcomeUnknown
+        }
     }
 }
 

@@ -38,6 +38,15 @@ pub enum KeyOutcome {
         /// The key window contains every key committed after this log time.
         window_start: LogTime,
     },
+    /// The record is not in the log, but it may have been acknowledged, processed and then lost: in a recovery, in a
+    /// break-glass, or with an earlier topic of this name. Nothing was decided. If you send it again, keep its
+    /// idempotency key, so that an inbox table recognises it.
+    MayBeLost {
+        /// The partition that was queried.
+        partition: PartitionNo,
+        /// Nothing that was acknowledged after this time has been lost.
+        lost_through: LogTime,
+    },
     /// The partition did not respond in time. It is safe to retry.
     Indeterminate {
         /// The partition that was queried.
@@ -62,6 +71,7 @@ impl KeyOutcome {
             | Self::NotSeenYet { partition, .. }
             | Self::Voided { partition }
             | Self::OutsideWindow { partition, .. }
+            | Self::MayBeLost { partition, .. }
             | Self::Indeterminate { partition, .. } => *partition,
         }
     }
@@ -81,6 +91,7 @@ impl KeyOutcome {
             v1::KeyOutcome::OutsideWindow => {
                 Self::OutsideWindow { partition, window_start: LogTime(response.retained_since_us) }
             }
+            v1::KeyOutcome::MayBeLost => Self::MayBeLost { partition, lost_through: LogTime(response.lost_through_us) },
             v1::KeyOutcome::Unspecified => {
                 let what =
                     format!("the server returned outcome code {}, which this client does not know", response.outcome);
@@ -100,10 +111,10 @@ mod tests {
     #[test]
     fn only_committed_and_voided_are_final_and_unknown_codes_are_indeterminate() {
         let read = |outcome: i32| KeyOutcome::from_response(P, &v1::OutcomeResponse { outcome, ..Default::default() });
-        let finals: Vec<bool> = (0..6).map(|number| read(number).is_final()).collect();
-        assert_eq!(finals, [false, true, false, true, false, false]);
-        assert!(matches!(read(5), KeyOutcome::Indeterminate { partition: P, .. }));
-        assert!((0..6).all(|number| read(number).partition() == P));
+        let finals: Vec<bool> = (0..7).map(|number| read(number).is_final()).collect();
+        assert_eq!(finals, [false, true, false, true, false, false, false]);
+        assert!(matches!(read(6), KeyOutcome::Indeterminate { partition: P, .. }));
+        assert!((0..7).all(|number| read(number).partition() == P));
     }
 
     #[test]

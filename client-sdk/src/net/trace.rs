@@ -28,6 +28,9 @@ pub struct RecordTrace {
     pub groups: Vec<GroupTrace>,
     /// The history is complete from this log time until `as_of`. `None` if nothing has been evicted from it.
     pub history_since: Option<LogTime>,
+    /// The partition may have lost events before this time, together with their effect on the states: in a recovery or
+    /// a break-glass. `None` if it has lost nothing since the record's commit.
+    pub lost_through: Option<LogTime>,
     /// Cluster time of the answer.
     pub as_of: LogTime,
 }
@@ -36,7 +39,7 @@ impl RecordTrace {
     /// Whether the history reaches back to the record's commit. If not, `groups` may lack the earliest events.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.history_since.is_none_or(|since| since < self.publication.log_time)
+        self.lost_through.is_none() && self.history_since.is_none_or(|since| since < self.publication.log_time)
     }
 }
 
@@ -131,10 +134,13 @@ pub(crate) async fn trace(
         async move { offsets(channel).trace(request).await }
     });
     let response = call.await.map_err(CallError::refusal)?;
+    let publication: Publication = from_wire(response.publication.unwrap_or_default());
+    let lost_through: Option<LogTime> = from_wire(response.lost_through_us);
     Ok(RecordTrace {
         partition: leader.partition,
         offset,
-        publication: from_wire(response.publication.unwrap_or_default()),
+        lost_through: lost_through.filter(|through| *through >= publication.log_time),
+        publication,
         groups: from_wire(response.groups),
         history_since: from_wire(response.history_since_us),
         as_of: LogTime(response.as_of_us),

@@ -245,6 +245,9 @@ impl Directory {
         self.check_placements(&name, id, partitions)?;
         topic.groups = (self.next_group.get()..).take(partitions.len()).map(RaftGroupId).collect();
         self.consumer_groups.subscribe_all(consumer_groups, &topic)?;
+        // The source or the predecessor may have acknowledged records that this topic lacks (I9).
+        let continues_another = topic.recovered_from.is_some() || self.topics.values().any(|known| known.name == name);
+        let lost_through = if continues_another { topic.created } else { LogTime::ZERO };
         for (number, nodes) in (0u32..).zip(partitions) {
             let group = self.next_group;
             self.next_group = group.next();
@@ -253,7 +256,8 @@ impl Directory {
                 self.next_replica = replica.next();
                 (replica, node)
             });
-            self.partitions.insert(group, new_partition(group, id, PartitionNo(number), replicas.to_vec()));
+            let partition = new_partition(group, id, PartitionNo(number), replicas.to_vec());
+            self.partitions.insert(group, Partition { lost_through, ..partition });
         }
         self.topic_ids.insert(name, id);
         self.topics.insert(id, topic);
@@ -381,5 +385,6 @@ fn new_partition(
         lost: std::collections::BTreeSet::new(),
         sole_survivor: None,
         retired: Vec::new(),
+        lost_through: LogTime::ZERO,
     }
 }

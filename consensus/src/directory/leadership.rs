@@ -33,7 +33,11 @@ impl Directory {
         if issued.kind == PermitKind::SoleSurvivor {
             self.make_sole_survivor(at, issued.group, issued.candidate);
         }
-        self.bump_version();
+        if let Some(partition) = self.partitions.get_mut(&issued.group) {
+            partition.lost_through = partition.lost_through.max(at);
+        }
+        // The assignments precede the lease on a node's session, so no leader serves without knowing of the loss (I9).
+        self.bump_topology();
         Ok(Applied::Permits { died: None, issued: vec![issued] })
     }
 

@@ -328,6 +328,7 @@ impl Directory {
                 partition_count: topic.map_or(0, |t| t.groups.len() as u32),
                 partitioner: topic.map(|t| t.partitioner).unwrap_or_default(),
                 recovered_from: topic.and_then(|t| t.recovered_from),
+                lost_through: p.lost_through,
                 members: p.all_replicas().collect(),
                 config_version: p.config_version,
                 change: p.change,

@@ -111,6 +111,8 @@ pub struct Partition {
     pub sole_survivor: Option<ReplicaId>,
     /// Replicas that were removed, with their nodes, oldest first.
     pub retired: Vec<(ReplicaId, NodeId)>,
+    /// The time of the latest break-glass, or of the creation if the topic continues another one (protocol I9).
+    pub lost_through: LogTime,
 }
 
 impl Partition {

@@ -216,6 +216,7 @@ fn partition_to_wire(p: &Partition) -> wire::PartitionRecord {
         lost: p.lost.iter().map(|r| r.get()).collect(),
         retired: p.retired.iter().map(|(r, n)| wire::ReplicaRecord { replica: r.get(), node: n.get() }).collect(),
         sole_survivor: p.sole_survivor.map_or(0, ReplicaId::get),
+        lost_through_us: p.lost_through.0,
     }
 }
 
@@ -275,5 +276,6 @@ fn partition_from_wire(raw: wire::PartitionRecord) -> Result<Partition, Snapshot
         lost: raw.lost.into_iter().map(ReplicaId).collect(),
         retired: raw.retired.into_iter().map(|r| (ReplicaId(r.replica), NodeId(r.node))).collect(),
         sole_survivor: ReplicaId(raw.sole_survivor).non_zero(),
+        lost_through: LogTime(raw.lost_through_us),
     })
 }

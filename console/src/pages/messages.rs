@@ -94,6 +94,10 @@ async fn by_key(visit: &Visit, topic: &str) -> Result<Markup, Refusal> {
             KeyOutcome::OutsideWindow { window_start, .. } => {
                 remarks.push(format!("Partition {number} knows only the keys since {}.", format::time(window_start.0)));
             }
+            KeyOutcome::MayBeLost { lost_through, .. } => {
+                let time = format::time(lost_through.0);
+                remarks.push(format!("Records of partition {number} from before {time} may have been lost."));
+            }
             KeyOutcome::Indeterminate { cause, .. } => {
                 remarks.push(format!("Partition {number} did not answer: {}.", cause.message));
             }

@@ -77,7 +77,12 @@ fn trace(visit: &Visit, trace: &RecordTrace) -> Markup {
             ol.timeline { @for event in &group.events { (step(event.earliest.0, &describe(event))) } }
         }
         @if trace.groups.is_empty() { p.muted { "No consumer group is known to this partition." } }
-        @if !trace.is_complete() {
+        @if let Some(lost_through) = trace.lost_through {
+            p.muted {
+                "Deliveries and acknowledgements from before " (format::time(lost_through.0)) " may have been lost in a "
+                "recovery or a break-glass. A group may have processed a record that it is now waiting for."
+            }
+        } @else if !trace.is_complete() {
             p.muted { "The record is older than the history, so earlier events are missing. The states are current." }
         }
     }

@@ -61,6 +61,8 @@ pub struct KeyReport {
     pub as_of: LogTime,
     /// All keys applied after this time are remembered. Zero if no key was ever forgotten.
     pub retained_since: LogTime,
+    /// Records that were acknowledged before this time may have been lost (I9). Zero if none.
+    pub lost_through: LogTime,
 }
 
 /// The leader's answer about a producer (protocol I4).

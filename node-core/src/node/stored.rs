@@ -7,6 +7,7 @@ use quorate_proto::control::{Assignment, Retention};
 use quorate_proto::groups::BadName;
 use quorate_proto::ids::{ConfigVersion, NodeId, PartitionNo, RaftGroupId, ReplicaId, TopicId};
 use quorate_proto::internal;
+use quorate_proto::time::LogTime;
 
 use crate::node::config::StateMachineImage;
 use crate::partition::{KeysOnDisk, Partition, PartitionLimits};
@@ -32,6 +33,7 @@ pub fn encode_assignment(assignment: &Assignment) -> Bytes {
         partition_count: assignment.partition_count,
         partitioner: assignment.partitioner.into(),
         recovered_from: assignment.recovered_from.map(|id| id.to_bytes().to_vec().into()).unwrap_or_default(),
+        lost_through_us: assignment.lost_through.0,
         members: assignment
             .members
             .iter()
@@ -57,6 +59,7 @@ pub fn decode_assignment(bytes: Bytes) -> Result<Assignment, BadAssignment> {
     Ok(Assignment {
         partitioner: stored.partitioner(),
         recovered_from: TopicId::from_slice(&stored.recovered_from),
+        lost_through: LogTime(stored.lost_through_us),
         group: RaftGroupId(stored.raft_group_id),
         replica: ReplicaId(stored.replica),
         topic: stored.topic,
@@ -103,6 +106,7 @@ mod tests {
             partition_count: 1,
             partitioner: quorate_proto::slot::Partitioner::Murmur2,
             recovered_from: Some(TopicId(77)),
+            lost_through: LogTime(78),
             group: RaftGroupId(7),
             replica: ReplicaId(12),
             topic: "default/orders".into(),

@@ -2,19 +2,18 @@
 
 use quorate_consensus::rule::Rule;
 use quorate_proto::batch::{BatchView, Descriptor, Origin, StoredPrefix, Suppressed};
-use quorate_proto::entry::EntryView;
+use quorate_proto::entry::{BadEntry, EntryView};
 use quorate_proto::ids::{LogIndex, Offset, ProducerId, Term};
 use quorate_proto::internal::offsets_operation::Kind;
 use quorate_proto::internal::tiering_entry::Change;
 use quorate_proto::internal::OffsetsOperation;
 use quorate_proto::key_run::{self, KeyItem};
-use quorate_proto::time::LogTime;
 
 use super::applied_entry::{AppliedEntry, StoredBatch};
 use super::key_window::{SpilledKeys, WindowKey};
 use super::outcome::{duplicate_receipt, push_outcome, refuse_batch, BatchResult, OutcomeRange, SuppressReason};
 use super::producers::SequenceCheck;
-use super::{Applied, ApplyError, BatchOutcome, Digest, OffsetsError, OffsetsOutcome, Partition};
+use super::{Applied, ApplyError, BatchOutcome, OffsetsError, OffsetsOutcome, Partition};
 
 impl Partition {
     /// Applies an empty entry or a Raft configuration entry. Only the applied position changes.
@@ -55,6 +54,8 @@ impl Partition {
         self.expect_next(index)?;
         let offsets = entry.offsets().map_err(|error| ApplyError::Malformed { index, error })?;
         let tiering = entry.tiering().map_err(|error| ApplyError::Malformed { index, error })?;
+        let bad_keys = |_| ApplyError::Malformed { index, error: BadEntry::Malformed("invalid recovered keys") };
+        let recovered_keys = self.recovered_keys(tiering.as_ref()).map_err(bad_keys)?;
         self.applied = (index, term);
         self.feature_level = self.feature_level.max(entry.level());
         self.advance_time(entry);
@@ -82,6 +83,7 @@ impl Partition {
             },
         };
         let mut new_keys = Vec::new();
+        self.restore_keys(recovered_keys, old, &mut new_keys);
         for (position, part) in entry.batches().enumerate() {
             let batch =
                 BatchView::parse(part.batch).map_err(|error| ApplyError::Damaged { index, batch: position, error })?;
@@ -101,6 +103,7 @@ impl Partition {
             limits.keys_max = limits.keys_max.min(limits.keys_min.max(length as usize));
         }
         self.keys.evict(&self.expiry, &limits);
+        self.voids.evict_through(self.keys.evicted_through());
         Ok(applied)
     }
 
@@ -113,28 +116,12 @@ impl Partition {
         }
     }
 
-    /// Returns the new high watermark if the change is a recovery, which only an unused partition accepts (T5).
+    /// Returns the new high watermark if the change is a recovery (T5).
     fn apply_tiering(&mut self, change: Change) -> Option<Offset> {
-        let mut recovered_to = None;
-        if let Change::Recover(manifest) = &change {
-            if self.remote.version() > 0 || self.next_offset > Offset::ZERO || !manifest.is_complete() {
-                return None;
-            }
-            self.low_watermark = Offset(manifest.low_watermark);
-            self.next_offset =
-                if Rule::RecoverySkipsOffsets.is_enforced() { manifest.resume_offset() } else { Offset(manifest.end) };
-            let last = manifest.extents.last();
-            self.digest = last.and_then(|last| Digest::from_slice(&last.digest)).unwrap_or_default();
-            self.offsets.recover(&manifest.groups, self.bounds());
-            if manifest.end > 0 {
-                // The bucket has no key window and no producers, so their absence must not be taken for "never seen".
-                let newest = LogTime(last.map_or(manifest.written_at_us, |last| last.last_time_us));
-                self.log_time = self.log_time.max(newest);
-                self.keys.mark_evicted_through(newest);
-                self.producers.evicted_through = newest;
-            }
-            recovered_to = Some(self.next_offset);
-        }
+        let recovered_to = match &change {
+            Change::Recover(manifest) => Some(self.recover(manifest)?),
+            _ => None,
+        };
         self.remote.apply(change, self.bounds());
         recovered_to
     }

@@ -49,6 +49,7 @@ impl Partition {
             untrusted_after_us: self.expiry.paused_at.0,
             offsets: Some(self.offsets.to_wire()),
             remote: self.remote.to_wire(),
+            voids: self.voids.to_wire(),
         }
     }
 
@@ -123,6 +124,7 @@ impl Partition {
             feature_level: FeatureLevel(u32::try_from(state.feature_level).map_err(|_| damaged("feature level"))?),
             producers: restore_producers(state.producers, LogTime(state.producers_evicted_through_us))?,
             keys,
+            voids: state.voids.unwrap_or_default().into(),
             offsets: OffsetStore::from_wire(state.offsets.unwrap_or_default()).ok_or_else(|| damaged("offsets"))?,
             remote: state.remote.unwrap_or_default().into(),
         })

@@ -27,6 +27,8 @@ impl Partition {
             keys.extend(batch.descriptors().map(|record| record.key).filter(|key| !key.is_none()));
         }
         keys.extend(entry.resolves().map(|(_, query)| query.key));
+        let recovered = self.recovered_keys(entry.tiering().unwrap_or_default().as_ref()).unwrap_or_default();
+        keys.extend(recovered.iter().map(|item| item.key));
         self.keys.prefetch(&keys);
         let (mut old, mut lookups) = (SpilledKeys::default(), Vec::new());
         if self.keys.has_blocks() {

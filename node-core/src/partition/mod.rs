@@ -11,8 +11,10 @@
 //! | `key_window` | the window of recent idempotency keys |
 //! | `key_lookup` | lookups in the on-disk key index, which precede `apply` |
 //! | `resolve` | the outcome of an idempotency key, and voiding it |
+//! | `voids` | the void keys, listed for a recovery |
 //! | `offsets` | the committed offsets of consumer groups, and their history |
 //! | `remote_log` | the objects that tiered storage has uploaded |
+//! | `recovery` | starting from a manifest, and loading its keys |
 //! | `expiry` | the clock by which keys and producers expire |
 //! | `checkpoint` | saving and restoring the state |
 
@@ -27,8 +29,10 @@ mod key_window;
 mod offsets;
 mod outcome;
 mod producers;
+mod recovery;
 mod remote_log;
 mod resolve;
+mod voids;
 
 use quorate_proto::batch::BatchHeader;
 use quorate_proto::control::KeyWindowLimits;
@@ -50,6 +54,7 @@ pub use producers::in_flight::{Admission, InFlight};
 pub use producers::ProducerInfo;
 pub use remote_log::RemoteLog;
 pub use resolve::KeyStatus;
+pub use voids::Voids;
 
 use quorate_consensus::rule::Rule;
 
@@ -121,6 +126,7 @@ pub struct Partition {
     feature_level: FeatureLevel,
     producers: Producers,
     keys: KeyWindow,
+    voids: Voids,
     offsets: OffsetStore,
     remote: RemoteLog,
 }
@@ -149,6 +155,7 @@ impl Partition {
             feature_level: FeatureLevel::ZERO,
             producers: Producers::default(),
             keys: KeyWindow::new(0),
+            voids: Voids::default(),
             offsets: OffsetStore::default(),
             remote: RemoteLog::default(),
         }

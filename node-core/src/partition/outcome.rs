@@ -229,7 +229,7 @@ fn record_refusal(index: u32, outcome: SuppressReason, with_batch: bool, full: b
         ),
         SuppressReason::TooOld { evicted: false } => (
             "the idempotency key is older than the key window".to_owned(),
-            "resend the message with a new idempotency key if it is still needed",
+            "if `quorate outcome` rules out an earlier copy, resend the message with a new idempotency key",
         ),
         SuppressReason::Void => (
             "the idempotency key was declared void".to_owned(),

@@ -69,6 +69,12 @@ impl RemoteLog {
         self.extents().iter().fold(0, |sum, extent| sum.saturating_add(extent.bytes))
     }
 
+    /// The number of the next key object that a recovery has to load, if any (T6).
+    #[must_use]
+    pub fn next_key_object(&self) -> Option<u64> {
+        (self.0.next_keys..self.0.end_keys).next()
+    }
+
     /// The number of changes so far.
     #[must_use]
     pub fn version(&self) -> u64 {
@@ -106,10 +112,18 @@ impl RemoteLog {
             Change::Recover(manifest) => {
                 let mut gaps = OffsetSet::from_wire(&manifest.gaps);
                 gaps.insert_range(Offset(manifest.end)..log.high);
+                let key_objects = manifest.key_object_numbers();
                 let state = self.edit();
+                state.next_keys = key_objects.start;
+                state.end_keys = key_objects.end;
                 state.extents = manifest.extents;
                 state.gaps = gaps.to_wire();
                 state.local_start = log.high.get();
+            }
+            Change::RecoverKeys(keys) => {
+                if self.next_key_object() == Some(keys.number) {
+                    self.edit().next_keys += 1;
+                }
             }
         }
         self.trim(log.low);

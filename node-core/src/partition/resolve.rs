@@ -8,7 +8,7 @@ use quorate_proto::key_run::{KeyItem, VOID};
 use quorate_proto::time::LogTime;
 
 use super::key_window::{KeyIndexResults, KeyLocation, SpilledKeys, WindowKey};
-use super::Partition;
+use super::{Partition, Voids};
 
 /// The outcome of a key, as of the last applied entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +22,8 @@ pub enum KeyStatus {
     Unseen,
     /// Keys of this age have left the window, so the record may or may not be in the log.
     Evicted,
+    /// The key is not in the log, but its record may have been acknowledged and lost (I9). Only a leader answers this.
+    MayBeLost,
 }
 
 impl Partition {
@@ -72,9 +74,23 @@ impl Partition {
         }
         if Rule::VoidsRemembered.is_enforced() {
             let item = KeyItem { key: query.key, payload: PayloadHash(0), offset: VOID };
-            self.keys.insert(&item);
-            new_keys.push(item);
+            self.insert_key(item, new_keys);
         }
         KeyStatus::Void
+    }
+
+    /// Adds a key that is not in the window, and that no batch of this entry brings.
+    pub(super) fn insert_key(&mut self, item: KeyItem, new_keys: &mut Vec<KeyItem>) {
+        self.keys.insert(&item);
+        new_keys.push(item);
+        if item.offset == VOID {
+            self.voids.push(item.key, self.log_time);
+        }
+    }
+
+    /// The void keys of the window.
+    #[must_use]
+    pub fn voids(&self) -> &Voids {
+        &self.voids
     }
 }

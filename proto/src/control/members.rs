@@ -7,6 +7,7 @@ use crate::ids::{
     TopicId,
 };
 use crate::slot::Partitioner;
+use crate::time::LogTime;
 
 /// The phase of a membership change (M1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,6 +73,8 @@ pub struct Assignment {
     /// The topic's origin ID, if the partition starts from a manifest in the bucket. It serves no clients before it has
     /// loaded that (protocol T5).
     pub recovered_from: Option<TopicId>,
+    /// Records that were acknowledged before this cluster time may have been lost (protocol I9). Zero if none.
+    pub lost_through: LogTime,
     /// All replicas with their nodes.
     pub members: Vec<(ReplicaId, NodeId)>,
     /// Version of `members`.

@@ -179,6 +179,7 @@ impl From<Assignments> for wire::Assignments {
             partition_count: one.partition_count,
             partitioner: one.partitioner.into(),
             recovered_from: one.recovered_from.map(|id| id.to_bytes().to_vec().into()).unwrap_or_default(),
+            lost_through_us: one.lost_through.0,
             members: one.members.into_iter().map(member).collect(),
             config_version: one.config_version.get(),
             change: one.change.map(Into::into),
@@ -227,6 +228,7 @@ impl TryFrom<wire::Assignment> for Assignment {
         Ok(Self {
             partitioner: raw.partitioner(),
             recovered_from: TopicId::from_slice(&raw.recovered_from),
+            lost_through: LogTime(raw.lost_through_us),
             group: required(RaftGroupId(raw.raft_group_id).non_zero(), "Assignment", "raft_group_id")?,
             replica: required(ReplicaId(raw.replica).non_zero(), "Assignment", "replica")?,
             topic: raw.topic,

@@ -220,6 +220,7 @@ fn down() -> impl Strategy<Value = SessionDown> {
             partition_count: 3,
             partitioner: crate::slot::Partitioner::Murmur2,
             recovered_from: Some(TopicId(77)),
+            lost_through: LogTime(78),
             group: RaftGroupId(g),
             replica: ReplicaId(r),
             topic: text,

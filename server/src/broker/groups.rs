@@ -16,7 +16,7 @@ fn authorize(access: &Access, topic: &str, call: &OffsetsCall) -> Result<Right, 
     let (on_group, on_topic) = match call {
         OffsetsCall::Trace(_) => return Ok(Right::Describe),
         OffsetsCall::Describe(_) => (Right::Describe, Right::Describe),
-        OffsetsCall::Requeue(_) => (Right::Manage, Right::Describe),
+        OffsetsCall::Requeue(_) | OffsetsCall::Discard(_) => (Right::Manage, Right::Describe),
         OffsetsCall::Claim(_) | OffsetsCall::Commit(_) => (Right::Consume, Right::Consume),
     };
     let group = GroupName::parse_or_cursor(call.consumer_group())?;

@@ -163,6 +163,7 @@ pub(super) fn outcome_response(KeyOutcome { report, committed_at }: KeyOutcome) 
     let mut response = v1::OutcomeResponse {
         as_of_us: report.as_of.0,
         retained_since_us: report.retained_since.0,
+        lost_through_us: report.lost_through.0,
         ..v1::OutcomeResponse::default()
     };
     let outcome = match report.outcome {
@@ -175,6 +176,7 @@ pub(super) fn outcome_response(KeyOutcome { report, committed_at }: KeyOutcome) 
         KeyStatus::Void => v1::KeyOutcome::Void,
         KeyStatus::Unseen => v1::KeyOutcome::NotSeenYet,
         KeyStatus::Evicted => v1::KeyOutcome::OutsideWindow,
+        KeyStatus::MayBeLost => v1::KeyOutcome::MayBeLost,
     };
     response.set_outcome(outcome);
     response

@@ -64,6 +64,11 @@ impl Offsets for OffsetsService {
         Ok(Response::new(v1::RequeueResponse {}))
     }
 
+    async fn discard(&self, request: Request<v1::DiscardRequest>) -> Result<Response<v1::DiscardResponse>, Status> {
+        self.call(request, |m| (m.cluster_id.clone(), m.partition.clone(), OffsetsCall::Discard(m))).await?;
+        Ok(Response::new(v1::DiscardResponse {}))
+    }
+
     async fn trace(&self, request: Request<v1::TraceRequest>) -> Result<Response<v1::TraceResponse>, Status> {
         match self.call(request, |m| (m.cluster_id, m.partition, OffsetsCall::Trace(Offset(m.offset)))).await? {
             OffsetsResponse::Trace(response) => Ok(Response::new(response)),

@@ -22,6 +22,8 @@ use crate::storage::verify_object;
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// A manifest follows its upload, so it counts as outdated only after this time.
 const MANIFEST_DELAY: Duration = Duration::from_secs(5);
+/// A failure of the store ends the call only if it lasts this long.
+const RETRY_WINDOW: Duration = Duration::from_secs(20);
 
 /// One verification, on the leader.
 pub(super) struct RemoteVerification {
@@ -36,6 +38,7 @@ pub(super) struct RemoteVerification {
 
 impl RemoteVerification {
     pub async fn run(mut self) {
+        self.folder = self.folder.with_retries(RETRY_WINDOW);
         let last = self.verify_all().await.map(|()| VerifyResponse { done: true, ..self.next });
         // The client may have gone away.
         let _ = self.out.send_timeout(last, SEND_TIMEOUT).await;

@@ -337,6 +337,7 @@ mod tests {
             partition_count: 1,
             partitioner: quorate_proto::slot::Partitioner::Xxh3,
             recovered_from: None,
+            lost_through: Default::default(),
             group: RaftGroupId(7),
             replica: ReplicaId(1),
             topic: "default/t".into(),

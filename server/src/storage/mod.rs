@@ -42,7 +42,7 @@ pub use integrity::extent::{groups, holds_entries, newest_index};
 pub use integrity::scrub::{damage_marker, start as start_scrub, ScrubSettings, Scrubber};
 pub use integrity::verify::{DigestPoint, Fault, Finding, FlushedFiles, VerifyRange};
 pub use keys::index::{KeyIndex, KeyNotice};
-pub use object::{decode_object_index, pack_object, repack_object, verify_object, ObjectRange};
+pub use object::{decode_object_index, object_keys, pack_object, repack_object, verify_object, ObjectRange};
 pub use segment::block::{Block, BlockId, SegmentView, BLOCK_BYTES};
 pub use segment::buffers::BufferPool;
 pub use snapshot::parts::SnapshotFile;

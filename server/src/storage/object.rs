@@ -12,9 +12,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use prost::Message;
 use quorate_node_core::partition::Digest;
+use quorate_proto::batch::StoredBatchView;
 use quorate_proto::file_header::FileKind;
 use quorate_proto::ids::{Offset, RaftGroupId};
 use quorate_proto::internal::{Extent, IndexPoint, ObjectIndex};
+use quorate_proto::key_run::KeyItem;
 use quorate_proto::tiering::{JobId, ObjectName};
 use quorate_proto::time::LogTime;
 
@@ -198,6 +200,32 @@ pub fn verify_object(extent: &Extent, object: &[u8]) -> Result<Digest, &'static 
     }
     let matches = chain.offset == extent.end && chain.digest.to_bytes() == extent.digest;
     matches.then_some(start).ok_or("its records do not match the digest in the partition's log")
+}
+
+/// The idempotency keys of an object's records after this log time, in offset order.
+///
+/// # Errors
+/// A description of the damage.
+pub fn object_keys(extent: &Extent, object: &Bytes, after: LogTime) -> Result<Vec<KeyItem>, &'static str> {
+    let mut entries = object.get(FIRST_ENTRY as usize..extent.bytes as usize).ok_or("it is truncated")?;
+    let mut keys = Vec::new();
+    while !entries.is_empty() {
+        let (header, body) = next_entry(&mut entries)?;
+        let table = frame::decode_table(&header, body)?.len() * ROW_LEN;
+        let mut batches = object.slice_ref(&body[table..]);
+        while header.time > after && !batches.is_empty() {
+            let (stored, rest) = StoredBatchView::parse(&batches).map_err(|_| "a batch is damaged")?;
+            let visible = (0..).zip(stored.batch().descriptors()).filter(|(index, _)| !stored.is_suppressed(*index));
+            let items = visible.zip(stored.base_offset().get()..).map(|((_, record), offset)| KeyItem {
+                key: record.key,
+                payload: record.payload,
+                offset: Offset(offset),
+            });
+            keys.extend(items.filter(|item| !item.key.is_none()));
+            batches = rest;
+        }
+    }
+    Ok(keys)
 }
 
 /// Verifies and decodes an object's index.

@@ -97,7 +97,8 @@ impl JobRunner {
                 in_flight.decrement(1);
                 return Ok(uploaded?.map(Change::Append));
             }
-            TieringJob::Recover => Change::Recover(folder.read_manifest(ObjectName::RECOVERY).await?),
+            TieringJob::Recover => Change::Recover(folder.read_manifest(ObjectName::RECOVERY).await?.without_voids()),
+            TieringJob::RecoverKeys(number) => Change::RecoverKeys(folder.read_keys(number).await?),
             TieringJob::Fold(segments) => Change::Fold(folder.write_page(id, segments).await?),
             TieringJob::Unfold(page) => Change::Unfold(Page { segments: folder.segments_of(&page).await? }),
             TieringJob::WriteManifest(manifest) => {

@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use futures::{stream, StreamExt};
 use quorate_bucket::{BucketError, PartitionFolder};
 use quorate_node_core::node::tiering::Sweep;
 use quorate_proto::ids::Offset;
 use quorate_proto::internal::Extent;
 use quorate_proto::tiering::{JobId, ObjectName};
+
+/// The number of pages that a sweep checks at the same time.
+const MENDS: usize = 8;
 
 /// The objects that a partition's folder had at one time.
 pub(super) struct Listing<'a> {
@@ -29,6 +33,16 @@ impl<'a> Listing<'a> {
                     Err(error) if !error.is_damage() => return Err(error),
                     segments => pages.insert(page.name(), segments),
                 };
+            }
+        }
+        let names = keep.log.extents().iter().filter(|extent| extent.is_page()).map(Extent::name).collect::<Vec<_>>();
+        let mut mended =
+            stream::iter(names).map(|name| async move { (name, mend(folder, name).await) }).buffered(MENDS);
+        while let Some((name, result)) = mended.next().await {
+            match result {
+                Ok(()) => {}
+                Err(error) if error.is_damage() => drop(pages.insert(name, Err(error))),
+                Err(error) => return Err(error),
             }
         }
         Ok(Self { folder, keep, sizes, pages })
@@ -74,9 +88,7 @@ impl<'a> Listing<'a> {
         if let Some((_, error)) = self.damage().max_by_key(|(extent, _)| extent.end) {
             return Err(error);
         }
-        if !sizes.contains_key(&keep.manifest) {
-            return Err(folder.missing(keep.manifest));
-        }
+        mend(folder, keep.manifest).await?;
         let is_garbage = |name: &ObjectName| {
             keep.is_garbage(*name, |page| {
                 matches!(name, ObjectName::Segment(..))
@@ -89,4 +101,12 @@ impl<'a> Listing<'a> {
         folder.delete_partial_files(keep.spare_from).await;
         folder.delete(&garbage).await
     }
+}
+
+/// Checks both copies of a manifest or a page, and restores a damaged one from the other.
+async fn mend(folder: &PartitionFolder, name: ObjectName) -> Result<(), BucketError> {
+    if let Some(damage) = folder.mend(name).await? {
+        tracing::warn!(%damage, "restored an object from its second copy");
+    }
+    Ok(())
 }

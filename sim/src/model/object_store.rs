@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::ids::{Offset, RaftGroupId};
-use quorate_proto::internal::{Extent, Manifest};
+use quorate_proto::internal::{Extent, Manifest, RecoveredKeys};
 use quorate_proto::tiering::ObjectName;
 
 use crate::rng::SimRng;
@@ -35,6 +35,8 @@ pub enum Object {
     Segment(Vec<(Offset, Bytes)>),
     /// A list of segments.
     Page(Vec<Extent>),
+    /// A part of a recovered key window.
+    Keys(RecoveredKeys),
     /// A description of the partition.
     Manifest(Box<Manifest>),
 }

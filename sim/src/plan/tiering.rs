@@ -23,6 +23,7 @@ pub(super) const REQUIRED_COVERAGE: &[&str] = &[
     "jobs that land after their process",
     "replicas that rely on the bucket",
     "recoveries applied",
+    "lookups of a lost cluster's keys",
     "refused OBJECT_STORE_UNAVAILABLE",
     "buckets that caught up",
     "trims",

@@ -134,11 +134,12 @@ pub struct RetentionArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The topic gets its offsets, settings and consumer groups' offsets as of the last upload.
-Idempotency keys are not recovered. Without a topic, this lists the topics in the bucket.
+The topic gets its records, idempotency keys, settings and consumer groups' progress as of
+the last upload. Without a topic, this lists the topics in the bucket.
 
 This command verifies every object and copies it into this cluster's own folder of its object
-store, so it needs credentials for both stores. It never changes the source.
+store, so it needs credentials for both stores. It never changes the source. After a failure,
+repeat the command to continue.
 
 Examples:
   quorate topic recover --from s3://archive/quorate

@@ -1,12 +1,13 @@
 //! `quorate topic recover`: brings a topic from a bucket into this cluster (protocol T5).
 //!
-//! The objects are copied first, and the topic is created last. So a failed recovery leaves no incomplete topic.
+//! The objects are copied first, and the topic is created last. So a failed recovery leaves no incomplete topic,
+//! and the same command continues with the copies that exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_bucket::recovery::{copy_partition, list_topics, RecoveryError, StoredTopic};
+use quorate_bucket::recovery::{list_topics, Attempt, PartitionCopy, RecoveryError, StoredTopic};
 use quorate_bucket::{Bucket, PartitionFolder};
 use quorate_client::admin::{Partitioner, TopicSpec};
 use quorate_client::{Client, Offset, PartitionNo, Reason, StartAt, TopicId};
@@ -15,6 +16,7 @@ use quorate_proto::groups::{GroupName, OffsetSet};
 use quorate_proto::internal::Manifest;
 use quorate_proto::names::TopicName;
 use quorate_proto::v1::TopicRecovery;
+use quorate_server::storage::object_keys;
 use serde_json::{json, Value};
 
 use super::args::RecoverArgs;
@@ -24,10 +26,12 @@ use crate::support::error::CliError;
 use crate::support::options::GlobalArgs;
 use crate::support::output::{escape, plural, Output, Text};
 use crate::support::signals::Interrupt;
-use crate::support::time::format_timestamp;
+use crate::support::time::{format_timestamp, now_micros};
 use crate::support::units::format_size;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+/// A failure of a store ends the command only if it lasts this long.
+const RETRY_WINDOW: Duration = Duration::from_secs(120);
 
 /// A topic in a bucket, with the newest manifest of each partition.
 struct Source {
@@ -37,7 +41,7 @@ struct Source {
 }
 
 pub async fn run(args: &RecoverArgs, global: &GlobalArgs, output: &Output) -> Result<(), CliError> {
-    let bucket = Bucket::open(&args.from)?;
+    let bucket = Bucket::open(&args.from)?.with_retries(RETRY_WINDOW);
     let topics = list_topics(&bucket).await?;
     if topics.is_empty() {
         return Err(CliError::error(format!("{} has no topics", bucket.url_of("")))
@@ -61,7 +65,13 @@ pub async fn run(args: &RecoverArgs, global: &GlobalArgs, output: &Output) -> Re
         let hint = "No partition of the topic has a readable manifest. Restore an earlier version of it in the bucket.";
         return Err(CliError::from(error.clone()).with_hint(hint));
     }
-    let source = Source { manifests: topic.manifests(&bucket, &only).await?, bucket, topic };
+    let mut manifests = topic.manifests(&bucket, &only).await?;
+    let now = now_micros();
+    for manifest in &mut manifests {
+        manifest.topic.clone_from(&name);
+        manifest.recovered_at_us = now;
+    }
+    let source = Source { bucket, topic, manifests };
     if !args.dry_run {
         source.recover(&name, &client(global).await?, global, output).await?;
     }
@@ -89,7 +99,7 @@ fn full_name(name: &str) -> Result<String, CliError> {
 }
 
 fn select(mut topics: Vec<StoredTopic>, name: &str, id: Option<&str>) -> Result<StoredTopic, CliError> {
-    topics.retain(|topic| id.is_none_or(|id| TopicId::from_hex(id) == Some(topic.id)));
+    topics.retain(|topic| id.map_or(!topic.is_unfinished_copy, |id| TopicId::from_hex(id) == Some(topic.id)));
     // A topic without a readable manifest may be the one that is meant.
     topics.retain(|topic| topic.manifest.as_ref().ok().is_none_or(|manifest| manifest.topic == name));
     let hint = "Run the command without a topic to list those in the bucket.";
@@ -110,6 +120,7 @@ fn list_json(topics: &[StoredTopic]) -> Value {
             "cluster_id": topic.cluster.to_string(),
             "partitions": manifest.map(|manifest| manifest.partition_count),
             "deleted": manifest.map(|manifest| manifest.deleted),
+            "unfinished_copy": topic.is_unfinished_copy,
             "error": topic.manifest.as_ref().err().map(ToString::to_string),
         })
     };
@@ -121,15 +132,12 @@ fn list_text(topics: &[StoredTopic]) -> Text {
     for of_cluster in topics.chunk_by(|left, right| left.cluster == right.cluster) {
         text.line(&format!("cluster {}:", of_cluster[0].cluster));
         let row = |topic: &StoredTopic| {
-            let (name, partitions) = topic.manifest.as_ref().map_or_else(
-                |_| ("(no readable manifest)".to_owned(), String::new()),
-                |found| {
-                    (
-                        escape(&found.topic) + if found.deleted { " (deleted)" } else { "" },
-                        found.partition_count.to_string(),
-                    )
-                },
-            );
+            let name = match &topic.manifest {
+                _ if topic.is_unfinished_copy => "(unfinished recovery)".to_owned(),
+                Ok(found) => escape(&found.topic) + if found.deleted { " (deleted)" } else { "" },
+                Err(_) => "(no readable manifest)".to_owned(),
+            };
+            let partitions = topic.manifest.as_ref().map(|found| found.partition_count.to_string()).unwrap_or_default();
             vec![name, partitions, topic.id.to_string()]
         };
         text.table(&["topic", "partitions", "id"], of_cluster.iter().map(row).collect(), &[1]);
@@ -142,48 +150,41 @@ impl Source {
     async fn recover(&self, name: &str, client: &Client, global: &GlobalArgs, output: &Output) -> Result<(), CliError> {
         let spec = self.spec(name)?;
         let cluster = destination(client, name, global).await?;
-        let (id, interrupt) =
-            (TopicId(rand::random()), Interrupt::install("interrupted; the copied objects were not deleted")?);
+        let attempt = Attempt::open(&cluster, self.topic.id, name).await?;
+        let id = attempt.topic();
+        let copies = cluster.folder(id).url_of("");
+        let interrupt = Interrupt::install("interrupted")?;
         let copied = tokio::select! {
-            copied = self.copy(&cluster, name, id, output) => copied.map_err(CliError::from),
+            copied = self.copy(&cluster, id, output) => copied.map_err(CliError::from),
             () = interrupt.received() => Err(CliError::error("interrupted")),
         };
         output.progress("");
-        let failure = match copied {
-            Err(error) => error,
-            Ok(()) => match client.admin().unstable().recover_topic(spec, self.recovery(id)).await {
-                Ok(_) => return self.wait_until_served(client, name).await,
-                Err(refusal)
-                    if matches!(
-                        refusal.reason,
-                        Reason::Forbidden | Reason::LimitExceeded | Reason::InvalidArgument
-                    ) =>
-                {
-                    refusal.into()
-                }
-                // An earlier attempt may have created the topic, which then needs its objects.
-                Err(refusal) => {
-                    let hint = format!("Unless a topic has the ID {id}, delete {}.", cluster.folder(id).url_of(""));
-                    return Err(CliError::from(refusal).with_hint(&hint));
-                }
-            },
-        };
-        Err(match cluster.folder(id).delete_all().await {
-            Ok(_) => failure.with_hint("The topic was not created, and the copies were deleted."),
-            Err(_) => {
-                failure.with_hint(&format!("The topic was not created. Delete {}.", cluster.folder(id).url_of("")))
+        let resume = format!("The topic was not created. The next attempt reuses the copies in {copies}.");
+        copied.map_err(|failure| failure.with_hint(&resume))?;
+        attempt.forget().await?;
+        match client.admin().unstable().recover_topic(spec, self.recovery(id)).await {
+            Ok(_) => self.wait_until_served(client, name).await,
+            Err(refusal)
+                if matches!(refusal.reason, Reason::Forbidden | Reason::LimitExceeded | Reason::InvalidArgument)
+                    && attempt.remember().await.is_ok() =>
+            {
+                Err(CliError::from(refusal).with_hint(&resume))
             }
-        })
+            // A repeated request may have created the topic, which then needs its objects.
+            Err(refusal) => {
+                Err(CliError::from(refusal).with_hint(&format!("Unless a topic has the ID {id}, delete {copies}.")))
+            }
+        }
     }
 
-    async fn copy(&self, cluster: &Bucket, name: &str, id: TopicId, output: &Output) -> Result<(), RecoveryError> {
-        let (copied, total) = (AtomicU64::new(0), format_size(self.manifests.iter().map(bytes).sum()));
+    async fn copy(&self, cluster: &Bucket, id: TopicId, output: &Output) -> Result<(), RecoveryError> {
+        let copied = AtomicU64::new(0);
+        let total = format_size(self.manifests.iter().map(bytes).sum());
         let mut work = std::pin::pin!(async {
             for (number, manifest) in (0..).zip(&self.manifests) {
+                let from = self.topic.partition(&self.bucket, number);
                 let to = PartitionFolder::new(cluster, id, PartitionNo(number));
-                // The copies of a killed command must not be listed as the source topic.
-                let renamed = Manifest { topic: name.to_owned(), ..manifest.clone() };
-                copy_partition(&self.topic.partition(&self.bucket, number), &to, &renamed, &copied).await?;
+                PartitionCopy { from, to, manifest, read_keys: object_keys, copied: &copied }.run().await?;
             }
             Ok(())
         });
@@ -243,6 +244,10 @@ impl Source {
                 "last_record_us": manifest.extents.last().map(|last| last.last_time_us),
                 "manifest_written_at_us": manifest.written_at_us,
                 "known_lost_records": known_lost(manifest),
+                "keys_complete_since_us": manifest.keys_complete_since().0,
+                "voids": manifest.voids.as_ref().map_or(0, |voids| voids.times_us.len()),
+                "dead_letters_redelivered": redelivered(manifest),
+                "dead_letters_lost": lost_dead_letters(manifest),
                 "groups": groups.collect::<Value>(),
             })
         };
@@ -267,24 +272,56 @@ impl Source {
                 manifest.partition.to_string(),
                 manifest.low_watermark.to_string(),
                 manifest.end.to_string(),
-                manifest.resume_offset().get().to_string(),
                 format_size(bytes(manifest)),
                 last,
             ]
         };
-        text.table(
-            &["partition", "first", "end", "next", "size", "last record"],
-            self.manifests.iter().map(row).collect(),
-            &[0, 1, 2, 3, 4],
-        );
-        text.line("Records from each end on are not recovered. New records start at the next offset, after a gap.");
-        if let lost @ 1.. = self.manifests.iter().map(known_lost).sum::<u64>() {
-            text.line(&format!("The old cluster had at least {} beyond those ends.", plural(lost, "record")));
+        let rows = self.manifests.iter().map(row).collect();
+        text.table(&["partition", "first", "end", "size", "last record"], rows, &[0, 1, 2, 3]);
+        if let Some(next) = self.manifests.iter().map(Manifest::resume_offset).min().filter(|_| done) {
+            text.line(&format!("New records start after a gap, at offset {} or above.", next.get()));
         }
-        let groups = self.groups().into_iter().collect::<Vec<_>>().join(", ");
-        text.line(&format!("Consumer groups with offsets: {}.", if groups.is_empty() { "none" } else { &groups }));
-        text.line("Idempotency keys are not recovered: a record that is sent again may be stored twice.");
+        for (title, items) in [("Recovered:", self.recovered()), ("May have been lost:", self.lost())] {
+            text.line("");
+            text.line(title);
+            items.iter().for_each(|item| text.column("  - ", item));
+        }
         text
+    }
+
+    fn recovered(&self) -> Vec<String> {
+        let since = self.manifests.iter().map(Manifest::keys_complete_since).max().filter(|since| since.0 > 0);
+        let since = since.map(|since| format!(", from {} on", format_timestamp(since.0))).unwrap_or_default();
+        let mut items = vec![format!("The idempotency keys of these records, and the voids{since}.")];
+        let groups = self.groups().into_iter().collect::<Vec<_>>().join(", ");
+        if !groups.is_empty() {
+            items.push(format!("The offsets and acknowledgements of the groups {groups}."));
+        }
+        if let count @ 1.. = self.manifests.iter().map(redelivered).sum::<u64>() {
+            let letters = plural(count, "unsettled dead letter");
+            items.push(format!("{letters}: each record is delivered to its group again."));
+        }
+        items
+    }
+
+    fn lost(&self) -> Vec<String> {
+        let known = match self.manifests.iter().map(known_lost).sum::<u64>() {
+            0 => String::new(),
+            lost => format!(" The old cluster had at least {} there.", plural(lost, "record")),
+        };
+        let written_at = self.manifests.iter().map(|manifest| manifest.written_at_us).min().unwrap_or_default();
+        let mut items = vec![
+            format!(
+                "Records from each end on, even if they were acknowledged and processed.{known} Publish them again \
+                 with the same idempotency keys."
+            ),
+            format!("Acknowledgements, voids and dead letters after {}.", format_timestamp(written_at)),
+        ];
+        if let count @ 1.. = self.manifests.iter().map(lost_dead_letters).sum::<u64>() {
+            items.push(format!("{} of records that are not recovered.", plural(count, "unsettled dead letter")));
+        }
+        items.push("Settled dead letters, the delivery history, and the positions of named producers.".to_owned());
+        items
     }
 }
 
@@ -298,7 +335,7 @@ async fn destination(client: &Client, name: &str, global: &GlobalArgs) -> Result
     }
     let unknown = || CliError::error("no data node reports its object store; this needs `describe` on the cluster");
     let url = object_store_url(&admin).await?.ok_or_else(unknown)?;
-    let folder = Bucket::open(&url)?.folder(client.cluster_id());
+    let folder = Bucket::open(&url)?.with_retries(RETRY_WINDOW).folder(client.cluster_id());
     folder.check_local_owner()?;
     Ok(folder)
 }
@@ -310,4 +347,15 @@ fn bytes(manifest: &Manifest) -> u64 {
 /// The records that existed when the manifest was written, and are not recovered.
 fn known_lost(manifest: &Manifest) -> u64 {
     OffsetSet::from_wire(&manifest.gaps).count_missing_in(Offset(manifest.end)..Offset(manifest.high_watermark))
+}
+
+/// The unsettled dead letters whose records are delivered again.
+fn redelivered(manifest: &Manifest) -> u64 {
+    manifest.groups.iter().map(|group| manifest.redelivered(group).count()).sum()
+}
+
+/// The unsettled dead letters whose records are not in the bucket.
+fn lost_dead_letters(manifest: &Manifest) -> u64 {
+    let unsettled: u64 = manifest.groups.iter().map(|group| OffsetSet::from_wire(&group.dead_lettered).count()).sum();
+    unsettled - redelivered(manifest)
 }

@@ -50,6 +50,7 @@ impl<'a> Report<'a> {
             "groups": trace.groups.iter().map(group_json).collect::<Vec<_>>(),
             "history": {
                 "since_us": trace.history_since.map(|since| since.0),
+                "lost_through_us": trace.lost_through.map(|through| through.0),
                 "until_us": trace.as_of.0,
                 "complete": trace.is_complete(),
             },
@@ -93,6 +94,13 @@ impl<'a> Report<'a> {
 
     fn history_span(&self) -> String {
         let (trace, until) = (self.trace, format_timestamp(self.trace.as_of.0));
+        if let Some(lost_through) = trace.lost_through {
+            let since = format_timestamp(trace.history_since.unwrap_or_default().max(lost_through).0);
+            return format!(
+                "The history covers {since} to {until}. Earlier deliveries and acknowledgements may have been lost in \
+                 a recovery or a break-glass, so a group may have processed a record that it is now waiting for."
+            );
+        }
         let Some(since) = trace.history_since else {
             return format!("The history is complete, from the commit until {until}.");
         };
@@ -234,6 +242,7 @@ mod tests {
             publication,
             groups,
             history_since: None,
+            lost_through: None,
             as_of: LogTime(50 * SECOND)
         })
     }

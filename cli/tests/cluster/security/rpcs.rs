@@ -150,6 +150,7 @@ fn sample(method: &str, described: &TopicDescription, task: u64) -> (Bytes, Expe
         }
         "Offsets.Commit" => forbidden!(v1::CommitRequest { partition, group, epoch: 99, sequence: 1 }),
         "Offsets.DescribeOffsets" => forbidden!(v1::DescribeOffsetsRequest { partition, group }),
+        "Offsets.Discard" => forbidden!(v1::DiscardRequest { partition, group }),
         "Offsets.Requeue" => forbidden!(v1::RequeueRequest { partition, group }),
         "Offsets.Trace" => forbidden!(v1::TraceRequest { partition }),
 

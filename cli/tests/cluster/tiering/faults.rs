@@ -73,6 +73,8 @@ fn damage_is_a_typed_error_and_an_alarm(cluster: &Cluster, store: &Path) {
         assert_eq!(recovery["error"]["reason"], "CORRUPT");
         assert!(recovery.to_string().contains("--offsets 0=100.."), "{recovery}");
     }
+    let listed = json(cluster, &format!("topic recover --from {}", url(store)));
+    assert!(listed["topics"].as_array().is_some_and(|topics| topics.len() <= 2), "attempts share a folder: {listed}");
     json(cluster, &format!("topic recover ledger --as rest --offsets 0=100.. --from {}", url(store)));
     let rest =
         quorate(cluster, &["consume", "rest", "--from", "earliest", "--count", "20", "--format", "%o"]).ok().text();

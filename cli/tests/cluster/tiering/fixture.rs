@@ -79,6 +79,11 @@ pub fn wait_for_upload(cluster: &Cluster, end: u64, local_start: u64) -> Value {
     })
 }
 
+/// The offset at which the first partition continues, from the output of `topic recover`.
+pub fn next_offset(recovered: &Value) -> u64 {
+    recovered["partition"][0]["next_offset"].as_u64().expect("an offset")
+}
+
 /// A node that does not lead the topic's first partition.
 pub fn follower(cluster: &Cluster) -> &'static str {
     if json(cluster, "partition describe ledger/0")["leader"] == "node-1" {

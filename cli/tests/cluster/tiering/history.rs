@@ -4,7 +4,6 @@ use std::path::Path;
 
 use quorate_chaos::cluster::Cluster;
 use quorate_client::StartAt;
-use quorate_proto::tiering::RECOVERY_GAP;
 
 use super::fixture::*;
 use crate::common::{cluster, quorate, quorate_offline, runtime, until};
@@ -13,8 +12,6 @@ use crate::common::{cluster, quorate, quorate_offline, runtime, until};
 const RECORDS: u64 = 300;
 /// More than the local limit of 1 MiB holds.
 const LOCAL: u64 = 20;
-/// The first offset after the recovery.
-const RESUMED: u64 = RECORDS + RECOVERY_GAP;
 
 #[test]
 fn a_history_in_the_bucket_is_read_repaired_recovered_and_deleted() {
@@ -42,10 +39,13 @@ fn a_history_in_the_bucket_is_read_repaired_recovered_and_deleted() {
         assert!(part["low_watermark"] == low && part["end_offset"] == end, "{range}: {part}");
     }
     old.kill_all();
+    // A recovery needs only one copy of each.
+    files(store.path(), "/manifests/").iter().for_each(|path| std::fs::remove_file(path).expect("a file"));
+    std::fs::write(&files(store.path(), "/pages/")[0], "damaged").expect("writable");
     let old_objects = files(store.path(), "");
     let mut new = with_store(cluster(), store.path(), "");
-    recovery_keeps_the_offsets(&mut new, store.path());
-    retention_and_deletion_remove_the_objects(&new, store.path());
+    let resumed = recovery_keeps_the_offsets(&mut new, store.path());
+    retention_and_deletion_remove_the_objects(&new, store.path(), resumed);
     assert_eq!(files(store.path(), ""), old_objects, "the other cluster's folder is untouched");
 }
 
@@ -78,8 +78,9 @@ fn a_recovered_dead_letter_is_retried_only_if_its_record_was_recovered() {
 
     let new = with_store(cluster(), store.path(), "");
     json(&new, &format!("topic recover dlq/audit --from {from}"));
-    json(&new, &format!("topic recover ledger --offsets 0=..3 --from {from}"));
-    let resumed = 4 + RECOVERY_GAP;
+    let resumed = next_offset(&json(&new, &format!("topic recover ledger --offsets 0=..3 --from {from}")));
+    let redelivered = quorate(&new, &["consume", TOPIC, "--group", "audit", "--until", "end", "--format", "%o"]);
+    assert_eq!(redelivered.ok().text(), "0\n2\n");
     publish(&new, resumed..resumed + 1);
     wait_for_upload(&new, resumed + 1, 0);
     assert_reads(&new, "--group audit", resumed..resumed + 1);
@@ -122,19 +123,23 @@ fn a_new_replica_copies_only_the_tail_and_serves_everything(cluster: &Cluster) {
     assert_reads(cluster, "--from 250", 250..RECORDS);
 }
 
-fn recovery_keeps_the_offsets(cluster: &mut Cluster, store: &Path) {
+/// Returns the first offset after the recovery.
+fn recovery_keeps_the_offsets(cluster: &mut Cluster, store: &Path) -> u64 {
     let recovered = json(cluster, &format!("topic recover ledger --from {}", url(store)));
     assert_eq!(recovered["partition"][0]["end_offset"], RECORDS);
+    let resumed = next_offset(&recovered);
+    assert_eq!(json(cluster, "outcome ledger key-200")["offset"], 200);
     assert!(json(cluster, "group list").to_string().contains("audit"));
-    publish(cluster, RESUMED..RESUMED + 5);
+    publish(cluster, resumed..resumed + 5);
     restart(cluster);
-    assert_reads(cluster, "--group audit --from earliest", (150..RECORDS).chain(RESUMED..RESUMED + 5));
-    wait_for_upload(cluster, RESUMED + 5, RESUMED);
-    assert_eq!(json(cluster, "verify ledger --remote")["partitions"][0]["to_offset"], RESUMED + 5);
+    assert_reads(cluster, "--group audit --from earliest", (150..RECORDS).chain(resumed..resumed + 5));
+    wait_for_upload(cluster, resumed + 5, resumed);
+    assert_eq!(json(cluster, "verify ledger --remote")["partitions"][0]["to_offset"], resumed + 5);
     json(cluster, "verify ledger");
+    resumed
 }
 
-fn retention_and_deletion_remove_the_objects(cluster: &Cluster, store: &Path) {
+fn retention_and_deletion_remove_the_objects(cluster: &Cluster, store: &Path, resumed: u64) {
     let id = json(cluster, "topic describe ledger")["topic_id"].as_str().expect("an ID").to_owned();
     let segments = || files(store, &format!("{id}/0/segments/"));
     // Late uploads of a deposed leader, one of them within the page, and an interrupted one.
@@ -155,7 +160,7 @@ fn retention_and_deletion_remove_the_objects(cluster: &Cluster, store: &Path) {
         let starts_at_low = segments()[0].to_string_lossy().contains(&format!("/{low:020}-"));
         (starts_at_low && files(store, &format!("{id}/0/pages/")).is_empty()).then_some(())
     });
-    assert_reads(cluster, "--from earliest", (low..RECORDS).chain(RESUMED..RESUMED + 5));
+    assert_reads(cluster, "--from earliest", (low..RECORDS).chain(resumed..resumed + 5));
 
     let plan = json(cluster, "topic delete ledger");
     json(cluster, &format!("topic delete ledger --plan {}", plan["plan"].as_str().expect("a token")));

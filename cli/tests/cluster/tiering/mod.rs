@@ -4,5 +4,6 @@ mod faults;
 mod fixture;
 mod gaps;
 mod history;
+mod recovery;
 mod s3;
 mod seaweed;

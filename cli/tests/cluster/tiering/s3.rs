@@ -30,6 +30,8 @@ fn start(url: &str, mut environment: Environment) -> Cluster {
     let settings = [
         ("QUORATE_OBJECT_STORE_URL", url),
         ("QUORATE_UPLOAD_INTERVAL_S", "1"),
+        // Each replica has its own timer for sealing, so only a size gives all of them the same segments.
+        ("QUORATE_SEGMENT_BYTES", "65536"),
         ("QUORATE_MEMORY_TAIL_CACHE_BYTES", "1048576"),
     ];
     environment.extend(settings.map(|(name, value)| (name, value.to_owned())));

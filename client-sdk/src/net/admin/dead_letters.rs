@@ -1,10 +1,11 @@
 //! [`DeadLetterQueue`]: reads, retries and discards a group's dead letters (protocol G4).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
-use quorate_proto::groups::{GroupName, OffsetSet};
+use quorate_proto::groups::{GroupName, OffsetSet, ACKED_RANGES_MAX};
 use quorate_proto::ids::{Offset, PartitionNo, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
@@ -26,6 +27,8 @@ const PARTITION: PartitionNo = PartitionNo(0);
 const SKIP_MAX: u64 = 1_000;
 /// A report has the causes of at most this many failures.
 const CAUSES_MAX: usize = 20;
+/// A discard waits this long for the partitions of the originals, which is enough for a failover.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A record of a dead-letter topic.
 #[derive(Clone, Debug, PartialEq)]
@@ -158,13 +161,15 @@ impl DeadLetterQueue {
         self.retry_set(self.unsettled.clone()).await
     }
 
-    /// Settles these dead letters without delivering their records, atomically.
+    /// Settles these dead letters without delivering their records, atomically. Then tells the records' partitions. A
+    /// recovery from the bucket delivers a record again if its partition could not be told.
     ///
     /// # Errors
     /// `OFFSET_OUT_OF_RANGE` if an ID does not exist; the failure of the dead-letter topic's partition.
     pub async fn discard(&mut self, ids: &[Offset]) -> Result<SettleReport, Refusal> {
         let (settled, already_settled) = self.select(ids)?;
         self.settle(&settled).await?;
+        self.report_discarded(&settled).await;
         Ok(SettleReport { settled, already_settled, ..SettleReport::default() })
     }
 
@@ -175,6 +180,7 @@ impl DeadLetterQueue {
     pub async fn discard_all(&mut self) -> Result<SettleReport, Refusal> {
         let settled = self.unsettled.clone();
         self.settle(&settled).await?;
+        self.report_discarded(&settled).await;
         Ok(SettleReport { settled, ..SettleReport::default() })
     }
 
@@ -345,6 +351,45 @@ impl DeadLetterQueue {
         let mut consumer = self.consumer(topic.name, letter.partition, letter.offset..letter.offset.next()).await?;
         let record = self.read_to(&mut consumer, letter.offset, letter.topic.clone()).await?;
         Ok(record.is_some_and(|record| letter.is_copy_of(&record)).then_some(routes))
+    }
+
+    /// Tells the partitions of the originals that these dead letters are discarded (protocol T6). A failure is ignored,
+    /// because the dead letters are settled already, and their topics may be gone.
+    async fn report_discarded(&mut self, ids: &OffsetSet) {
+        let mut originals = BTreeMap::<_, OffsetSet>::new();
+        let ranges: Vec<Range<Offset>> = ids.ranges().collect();
+        for id in ranges.into_iter().flat_map(|range| range.start.get()..range.end.get()).map(Offset) {
+            let Ok(stored) = self.get(id).await else { break };
+            if let Ok(letter) = stored.letter {
+                originals.entry((letter.topic, letter.topic_id, letter.partition)).or_default().insert(letter.offset);
+            }
+        }
+        let reports = originals.into_iter().map(|((topic, topic_id, partition), discarded)| {
+            tokio::time::timeout(REPORT_TIMEOUT, self.report_to(topic, topic_id, partition, discarded))
+        });
+        futures::future::join_all(reports).await;
+    }
+
+    async fn report_to(
+        &self,
+        topic: String,
+        topic_id: TopicId,
+        partition: PartitionNo,
+        discarded: OffsetSet,
+    ) -> Result<(), Refusal> {
+        let routes = self.admin.topic_routes(&topic, topic_id).await?;
+        let mut leader = self.admin.leader_client(&routes, partition)?;
+        let group = self.group.to_string();
+        let request = v1::DiscardRequest { group, cluster_id: leader.cluster_id(), ..v1::DiscardRequest::default() };
+        for ranges in discarded.to_wire().chunks(ACKED_RANGES_MAX) {
+            let call = leader.call_on(REPORT_TIMEOUT, |channel, partition| {
+                let request =
+                    v1::DiscardRequest { partition: Some(partition), offsets: ranges.to_vec(), ..request.clone() };
+                async move { offsets(channel).discard(request).await }
+            });
+            call.await.map_err(write_refusal)?;
+        }
+        Ok(())
     }
 
     /// Acknowledges these dead letters in the progress of the dead-letter cursor.

@@ -83,8 +83,8 @@ impl KeyLookup {
     }
 
     /// Sets when the idempotency key was created, or any time before the record was first sent. A partition that has
-    /// evicted keys needs this to tell whether the key is inside its window. A time more than 5 minutes in the future
-    /// is ignored.
+    /// evicted keys or lost records needs this to tell whether the key can be among them. A time more than 5 minutes in
+    /// the future is ignored.
     #[must_use]
     pub fn created_at(mut self, at: LogTime) -> Self {
         self.key_creation.declared = at;
@@ -362,7 +362,8 @@ impl Unresolved {
     /// Makes the record's outcome final: committed, or never to be committed. Never returns `NotSeenYet`.
     ///
     /// Returns `OutsideWindow`, which decides nothing, if the partition has evicted keys from the 5 minutes before the
-    /// record. A much earlier send with the same idempotency key is considered only if `key_created_at` is set.
+    /// record, and `MayBeLost` if it has lost records since then. A much earlier send with the same idempotency key is
+    /// considered only if `key_created_at` is set.
     ///
     /// Without an idempotency key, the client scans the log from the last acknowledged record, which can take a while
     /// on a busy partition. The result is `Indeterminate` if retention may have deleted the record. It is also

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use quorate_proto::batch::StoredBatchView;
 use quorate_proto::ids::{Offset, ProducerEpoch};
+use quorate_proto::limits::CLOCK_JUMP_THRESHOLD;
 use quorate_proto::refusal::{Reason, Refusal};
+use quorate_proto::time::LogTime;
 use quorate_proto::v1::{self, fetch_response::Payload};
 use tokio::time::Instant;
 
@@ -46,12 +48,8 @@ impl LogScan {
     /// Makes the outcome of `record` final. Cancellation: safe.
     pub(crate) async fn resolve(&self, record: &Unresolved, timeout: Duration) -> Result<KeyOutcome, Refusal> {
         let partition = record.partition;
-        match self.scan(record, Instant::now() + timeout).await {
-            Ok(Some((offset, batch))) => {
-                let at = Some((batch.prefix().epoch, batch.prefix().log_time));
-                Ok(KeyOutcome::Committed { partition, offset, epoch_and_time: at })
-            }
-            Ok(None) => Ok(KeyOutcome::Voided { partition }),
+        match self.decide(record, Instant::now() + timeout).await {
+            Ok(outcome) => Ok(outcome),
             Err(CallError::TimedOut(why)) => Ok(KeyOutcome::Indeterminate { partition, cause: why }),
             // Retention has deleted that part of the log, so the outcome cannot be determined.
             Err(CallError::Refused(why)) if why.reason == Reason::OffsetOutOfRange => {
@@ -61,13 +59,36 @@ impl LogScan {
         }
     }
 
+    async fn decide(&self, record: &Unresolved, deadline: Instant) -> Result<KeyOutcome, CallError> {
+        let partition = record.partition;
+        let leader = LeaderClient::new(Arc::clone(&self.context), &self.topic, partition);
+        let mut leader = leader.map_err(CallError::Refused)?;
+        if let Some((offset, batch)) = self.scan(&mut leader, record, deadline).await? {
+            let epoch_and_time = Some((batch.prefix().epoch, batch.prefix().log_time));
+            return Ok(KeyOutcome::Committed { partition, offset, epoch_and_time });
+        }
+        // The outcome of any key tells when the partition last lost records (I9).
+        let cluster_id = leader.cluster_id();
+        let request = v1::OutcomeRequest { idempotency_key: "-".into(), cluster_id, ..v1::OutcomeRequest::default() };
+        let response = leader.call(remaining(deadline), |mut log, partition| {
+            let request = v1::OutcomeRequest { partition: Some(partition), ..request.clone() };
+            async move { log.outcome(request).await }
+        });
+        let response = response.await?;
+        let lost_through = LogTime(response.lost_through_us);
+        let age = self.context.now().since(record.enqueued_at) + CLOCK_JUMP_THRESHOLD;
+        if lost_through > LogTime::ZERO && LogTime(response.as_of_us).since(lost_through) <= age {
+            return Ok(KeyOutcome::MayBeLost { partition, lost_through });
+        }
+        Ok(KeyOutcome::Voided { partition })
+    }
+
     async fn scan(
         &self,
+        leader: &mut LeaderClient,
         record: &Unresolved,
         deadline: Instant,
     ) -> Result<Option<(Offset, StoredBatchView)>, CallError> {
-        let leader = LeaderClient::new(Arc::clone(&self.context), &self.topic, record.partition);
-        let mut leader = leader.map_err(CallError::Refused)?;
         let earliest = leader.offset(StartAt::Earliest, remaining(deadline)).await?;
         let mut from = record.min_offset.unwrap_or(earliest);
         // Whether the scan covers every offset that the record can have. A later deletion makes the fetch fail, and a
@@ -77,7 +98,7 @@ impl LogScan {
         loop {
             let end = leader.offset(StartAt::Latest, remaining(deadline)).await?;
             while from < end {
-                let (batches, next) = read(&mut leader, from, remaining(deadline)).await?;
+                let (batches, next) = read(leader, from, remaining(deadline)).await?;
                 for batch in batches {
                     range_retained &= batch.base_offset() <= from;
                     from = batch.end_offset();
@@ -85,7 +106,7 @@ impl LogScan {
                         ScanResult::Found(offset) => return Ok(Some((offset, batch))),
                         ScanResult::Refused => return Ok(None),
                         ScanResult::LaterEpoch if range_retained => return Ok(None),
-                        ScanResult::LaterEpoch => return Err(deleted(&leader)),
+                        ScanResult::LaterEpoch => return Err(deleted(leader)),
                         ScanResult::Continue => {}
                     }
                 }
@@ -96,14 +117,14 @@ impl LogScan {
                 return if range_retained {
                     Ok(None)
                 } else {
-                    self.check_producer_state(&mut leader, record, deadline).await
+                    self.check_producer_state(leader, record, deadline).await
                 };
             }
             if record.named {
                 let action = "restart the producer with the same name and call `resume`";
-                return Err(CallError::TimedOut(indeterminate(&leader, "the record is not in the log yet", action)));
+                return Err(CallError::TimedOut(indeterminate(leader, "the record is not in the log yet", action)));
             }
-            self.fence(&mut leader, record, deadline).await?;
+            self.fence(leader, record, deadline).await?;
             fenced = true;
         }
     }

@@ -193,6 +193,7 @@ fn a_recovered_topic_is_created_with_all_its_groups_or_not_at_all() {
     let assigned: Vec<_> =
         replicas.iter().map(|one| (one.recovered_from == Some(TopicId(77)), one.consumer_groups.len())).collect();
     assert_eq!(assigned, [(false, 0), (true, 2), (true, 2)]);
+    assert!(replicas.iter().map(|one| one.lost_through > LogTime::ZERO).eq([false, true, true]));
     assert_eq!(fixture.round_trip(), fixture.0);
 }
 

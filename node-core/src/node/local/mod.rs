@@ -11,6 +11,7 @@ use bytes::Bytes;
 use quorate_consensus::effect::{Note, PersistWrite, RecoveredLog, ReplicaEffect};
 use quorate_consensus::envelope::{Envelope, TrafficClass};
 use quorate_consensus::replica::{truncate_at_records, Mode, Quarantine, Replica, ReplicaConfig, CACHE_BYTES};
+use quorate_consensus::rule::Rule;
 use quorate_consensus::small_map::SmallMap;
 use quorate_proto::control::{Assignment, DiskSpace, LeaseItem, LeaseVerdict, Role, SessionUp};
 use quorate_proto::entry::EntryTime;
@@ -216,9 +217,16 @@ impl LocalReplica {
         self.failure.as_deref()
     }
 
-    /// Whether the partition still has to load its recovered history (T5).
+    /// Whether the partition still has to load its recovered history (T5) or its keys (T6).
     pub(crate) fn is_recovering(&self) -> bool {
-        self.assignment.recovered_from.is_some() && self.state_machine.remote().version() == 0
+        let remote = self.state_machine.remote();
+        self.assignment.recovered_from.is_some() && (remote.version() == 0 || remote.next_key_object().is_some())
+    }
+
+    /// Whether a record with a key of this creation time may have been acknowledged and lost (I9). Zero is any time.
+    pub(crate) fn may_have_lost(&self, created_at: LogTime) -> bool {
+        let lost_through = self.assignment.lost_through;
+        lost_through > LogTime::ZERO && created_at <= lost_through && Rule::LostKeysStayUnknown.is_enforced()
     }
 
     /// Whether the low watermark differs from that of the last view.

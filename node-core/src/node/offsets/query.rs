@@ -65,7 +65,11 @@ impl OffsetsQuery {
             Self::Trace(offset) if gaps.contains(*offset) => {
                 Err(OffsetsError::InGap(*offset).refusal(refuse::subject(assignment)))
             }
-            Self::Trace(offset) => Ok(OffsetsResponse::Trace(store.trace(*offset, &assignment.consumer_groups, log))),
+            Self::Trace(offset) => {
+                let mut trace = store.trace(*offset, &assignment.consumer_groups, log);
+                trace.lost_through_us = assignment.lost_through.0;
+                Ok(OffsetsResponse::Trace(trace))
+            }
         }
     }
 }

@@ -25,6 +25,8 @@ pub enum OffsetsCall {
     Commit(v1::CommitRequest),
     /// `Offsets.Requeue`.
     Requeue(v1::RequeueRequest),
+    /// `Offsets.Discard`.
+    Discard(v1::DiscardRequest),
     /// `Offsets.DescribeOffsets`.
     Describe(v1::DescribeOffsetsRequest),
     /// `Offsets.Trace` of the record at this offset.
@@ -36,7 +38,7 @@ impl OffsetsCall {
     #[must_use]
     pub fn is_read(&self) -> bool {
         match self {
-            Self::Claim(_) | Self::Requeue(_) => false,
+            Self::Claim(_) | Self::Requeue(_) | Self::Discard(_) => false,
             Self::Commit(commit) => {
                 let has_records = !(commit.delivered.is_empty() && commit.nacks.is_empty() && commit.acks.is_empty());
                 let has_settings = commit.seek.is_some() || commit.metadata.is_some();
@@ -53,6 +55,7 @@ impl OffsetsCall {
             Self::Claim(claim) => &claim.group,
             Self::Commit(commit) => &commit.group,
             Self::Requeue(requeue) => &requeue.group,
+            Self::Discard(discard) => &discard.group,
             Self::Describe(describe) => &describe.group,
             Self::Trace(_) => "",
         }
@@ -75,7 +78,7 @@ pub enum OffsetsResponse {
     Claim(v1::ClaimResponse),
     /// The commit is committed.
     Commit(v1::CommitResponse),
-    /// The requeue is committed.
+    /// The requeue or the discard is committed.
     Requeue,
     /// The group's state, and the record from which the shell fills in `oldest_unacked_us`.
     Describe(v1::DescribeOffsetsResponse, Option<Offset>),

@@ -6,7 +6,7 @@ use quorate_proto::groups::{
 };
 use quorate_proto::ids::GroupEpoch;
 use quorate_proto::internal::offsets_operation::Kind;
-use quorate_proto::v1::{ClaimRequest, CommitRequest, RequeueRequest};
+use quorate_proto::v1::{ClaimRequest, CommitRequest, DiscardRequest, RequeueRequest};
 
 use crate::partition::OffsetsError;
 
@@ -45,6 +45,14 @@ pub(super) fn commit(mut commit: CommitRequest) -> Result<Kind, OffsetsError> {
         nack.reason = truncate(&nack.reason, FAILURE_REASON_MAX).to_owned();
     }
     Ok(Kind::Commit(CommitRequest { partition: None, cluster_id: String::new(), ..commit }))
+}
+
+pub(super) fn discard(discard: DiscardRequest) -> Result<Kind, OffsetsError> {
+    discard.group.parse::<GroupName>()?;
+    if discard.offsets.len() > ACKED_RANGES_MAX {
+        return Err(OffsetsError::Limit("discarded ranges in one call", ACKED_RANGES_MAX));
+    }
+    Ok(Kind::Discard(DiscardRequest { partition: None, cluster_id: String::new(), ..discard }))
 }
 
 pub(super) fn requeue(requeue: RequeueRequest) -> Result<Kind, OffsetsError> {

@@ -102,6 +102,7 @@ impl OffsetsWriter {
             }
             OffsetsCall::Commit(commit) => validate::commit(commit)?,
             OffsetsCall::Claim(claim) => validate::claim(claim, &local.assignment().consumer_groups)?,
+            OffsetsCall::Discard(discard) => validate::discard(discard)?,
             OffsetsCall::Requeue(requeue) => validate::requeue(requeue)?,
         };
         if self.queued.len() >= QUEUED_MAX || self.queued_bytes >= QUEUED_BYTES_MAX {

@@ -163,7 +163,10 @@ impl PartitionReplica {
     }
 
     pub(crate) fn resolve(&mut self, request: Resolve, ctx: &mut Context<'_>) {
-        self.resolver.resolve(request, &self.local, ctx);
+        let ticket = request.ticket;
+        if let Some(key) = self.resolver.resolve(request, &self.local, ctx) {
+            self.read(ticket, Query::Key(key), ctx);
+        }
     }
 
     pub(crate) fn on_offsets(&mut self, request: OffsetsRequest, ctx: &mut Context<'_>) {

@@ -42,10 +42,19 @@ impl Resolver {
         self.queued.is_empty() && self.proposed.is_empty()
     }
 
-    /// Queues a request, or answers it now.
-    pub(crate) fn resolve(&mut self, mut request: Resolve, local: &LocalReplica, ctx: &mut Context<'_>) {
+    /// Queues a request, or answers it now. A key whose record may have been lost must not be voided (I9), so it is
+    /// returned to be looked up instead.
+    pub(crate) fn resolve(
+        &mut self,
+        mut request: Resolve,
+        local: &LocalReplica,
+        ctx: &mut Context<'_>,
+    ) -> Option<KeyToResolve> {
         let now = local.next_entry_time(ctx).log_time;
         request.key = without_future_date(request.key, now);
+        if local.may_have_lost(request.key.created_at) {
+            return Some(request.key);
+        }
         match self.admit(&request, local, ctx) {
             Ok(KeyStatus::Unseen) => {
                 request.meta.received = now;
@@ -55,6 +64,7 @@ impl Resolver {
             Ok(known) => answer(request.ticket, known, local, ctx),
             Err(refusal) => refuse_all([request.ticket], &refusal, ctx),
         }
+        None
     }
 
     /// Returns the outcome if it is in memory, so that a prompt retry costs no entry. An outcome that is only in the
@@ -139,6 +149,7 @@ fn answer(ticket: Ticket, outcome: KeyStatus, local: &LocalReplica, ctx: &mut Co
         term: local.raft().term(),
         as_of: local.state_machine().log_time(),
         retained_since: local.state_machine().keys_evicted_through(),
+        lost_through: local.assignment().lost_through,
     };
     ctx.out.push(NodeEffect::KeyAnswer { ticket, result: Ok(report) });
 }

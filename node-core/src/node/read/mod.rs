@@ -21,7 +21,7 @@ use crate::node::local::LocalReplica;
 use crate::node::offsets::OffsetsReport;
 use crate::node::publish::resolves::without_future_date;
 use crate::node::refuse;
-use crate::partition::KeyIndexResults;
+use crate::partition::{KeyIndexResults, KeyStatus};
 pub(crate) use pending::Query;
 use pending::{PendingReads, Read};
 
@@ -144,7 +144,18 @@ impl Reader {
             Query::EndOffset => NodeEffect::EndOffsetAnswer { ticket, result: Ok((state.high_watermark(), term)) },
             Query::Key(key) => match state.key_outcome(&without_future_date(key, as_of), &found) {
                 Ok(outcome) => {
-                    let report = KeyReport { outcome, term, as_of, retained_since: state.keys_evicted_through() };
+                    let may_be_lost = local.may_have_lost(without_future_date(key, as_of).created_at);
+                    let report = KeyReport {
+                        outcome: if outcome == KeyStatus::Unseen && may_be_lost {
+                            KeyStatus::MayBeLost
+                        } else {
+                            outcome
+                        },
+                        term,
+                        as_of,
+                        retained_since: state.keys_evicted_through(),
+                        lost_through: local.assignment().lost_through,
+                    };
                     NodeEffect::KeyAnswer { ticket, result: Ok(report) }
                 }
                 Err(locations) => {

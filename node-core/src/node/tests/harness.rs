@@ -43,6 +43,7 @@ pub(super) fn assignment(node: u64) -> Assignment {
         partition_count: 1,
         partitioner: quorate_proto::slot::Partitioner::Xxh3,
         recovered_from: None,
+        lost_through: Default::default(),
         group: GROUP,
         replica: ReplicaId(10 + node),
         topic: "default/orders".into(),

@@ -72,6 +72,28 @@ fn an_evicted_key_with_a_future_creation_time_is_not_voided() {
 }
 
 #[test]
+fn a_key_from_before_a_loss_is_neither_unseen_nor_voided() {
+    let lost_through = LogTime(5);
+    let mut cluster = Cluster::hosting(&NodeLimits::default(), |id| Assignment { lost_through, ..assignment(id) });
+    cluster.elect(1);
+    let future = cluster.cluster_time().after(std::time::Duration::from_secs(3_600));
+    let mut ask = |ticket: u64, created_at| {
+        let key = KeyToResolve { created_at, ..key_to_resolve("k") };
+        let meta = BatchMeta::default();
+        let resolve = Resolve { ticket: Ticket(ticket), group: GROUP, key, meta, deadline: BootTime::MAX };
+        cluster.event(1, NodeEvent::Resolve(resolve));
+        cluster.settle();
+        cluster.event(1, NodeEvent::ReadKeyOutcome { ticket: Ticket(ticket + 1), group: GROUP, key });
+        cluster.settle();
+        [ticket, ticket + 1].map(|ticket| cluster.key_status(1, ticket).expect("answered").expect("not refused"))
+    };
+    for (ticket, created_at) in [(900, LogTime::ZERO), (902, lost_through), (904, future)] {
+        assert_eq!(ask(ticket, created_at), [KeyStatus::MayBeLost; 2]);
+    }
+    assert_eq!(ask(906, LogTime(6)), [KeyStatus::Void; 2]);
+}
+
+#[test]
 fn all_replicas_evict_the_same_keys_when_one_lacks_capacity() {
     for (small, partition_keys_in_memory) in [(1, 1_000), (3, 1_000), (3, 8)] {
         let mut cluster =

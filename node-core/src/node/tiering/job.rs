@@ -32,6 +32,8 @@ impl<T: Into<String>> From<T> for JobFailure {
 pub enum TieringJob {
     /// Read [`ObjectName::RECOVERY`], and answer with `Recover`.
     Recover,
+    /// Read the key object with this number, and answer with `RecoverKeys`.
+    RecoverKeys(u64),
     /// Write this manifest.
     WriteManifest(Box<Manifest>),
     /// Upload entries from this offset on, at most to the end of its local segment, and answer with `Append`.
@@ -70,6 +72,8 @@ impl Sweep {
     pub fn is_garbage(&self, name: ObjectName, in_page: impl FnOnce(&Extent) -> bool) -> bool {
         let is_needed = match name {
             ObjectName::Manifest(_) => name == self.manifest,
+            // A recovery has loaded its keys before the first sweep.
+            ObjectName::Keys(_) => false,
             ObjectName::Segment(base, _) | ObjectName::Page(base, _) => {
                 let extents = self.log.extents();
                 let holder = extents.get(extents.partition_point(|extent| extent.end <= base.get()));

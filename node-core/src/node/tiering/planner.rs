@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_consensus::rule::Rule;
 use quorate_proto::control::Retention;
+use quorate_proto::hash::KeyHash;
 use quorate_proto::ids::{Offset, Term};
 use quorate_proto::internal::{CommittedOffset, Extent, Manifest};
 use quorate_proto::tiering::{JobId, ObjectName};
@@ -42,7 +43,8 @@ struct Described {
     /// The low watermark, the settings, and whether the topic is deleted.
     topic: (Offset, Retention, bool),
     groups: Vec<CommittedOffset>,
-    /// When to compare the groups' offsets again.
+    newest_void: Option<KeyHash>,
+    /// When to compare the groups' offsets and the voids again.
     recheck_at: BootTime,
     outdated: bool,
 }
@@ -91,7 +93,7 @@ impl Planner {
         }?;
         self.running = Some(kind);
         Some(match kind {
-            Kind::Recover => TieringJob::Recover,
+            Kind::Recover => state.remote().next_key_object().map_or(TieringJob::Recover, TieringJob::RecoverKeys),
             Kind::Manifest => {
                 let manifest = manifest(local, now);
                 self.writing = Some(Described {
@@ -99,6 +101,7 @@ impl Planner {
                     log: state.remote().clone(),
                     topic: topic_facts(local),
                     groups: manifest.groups.clone(),
+                    newest_void: state.voids().newest(),
                     recheck_at: BootTime::MAX,
                     outdated: false,
                 });
@@ -132,6 +135,7 @@ impl Planner {
         if now >= written.recheck_at {
             written.recheck_at = now + limits.roll_interval;
             written.outdated |= written.groups != state.offsets().committed();
+            written.outdated |= written.newest_void != state.voids().newest();
         }
         if written.log.version() != state.remote().version() && written.log.extents() == state.remote().extents() {
             // Only the local start has moved, which a manifest does not contain.
@@ -230,6 +234,11 @@ fn manifest(local: &LocalReplica, now: BootTime) -> Manifest {
         high_watermark: state.high_watermark().get(),
         gaps: state.remote().gaps().to_wire(),
         origin_id: assignment.recovered_from.unwrap_or(assignment.topic_id).to_bytes().to_vec().into(),
+        key_count: state.key_count() as u64,
+        keys_evicted_through_us: state.keys_evicted_through().0,
+        voids: state.voids().to_wire(),
+        recovered_at_us: 0,
+        key_objects: 0,
     }
 }
 

@@ -354,7 +354,7 @@ impl KeyWindow {
         })
     }
 
-    /// Whether a key has left this window. The keys from before a recovery were never in it (T5).
+    /// Whether a key has left this window. The keys that a recovery has left out were never in it (T6).
     pub(super) fn has_evicted_own_keys(&self) -> bool {
         self.first > 0
     }

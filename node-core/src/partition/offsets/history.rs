@@ -181,6 +181,11 @@ impl History {
         }
     }
 
+    /// The events before this time are lost.
+    pub(super) fn start_at(&mut self, time: LogTime) {
+        self.evicted_through = self.evicted_through.max(time);
+    }
+
     pub(super) fn limit(&self) -> u64 {
         self.limit.unwrap_or(TRACE_HISTORY_DEFAULT)
     }
@@ -238,6 +243,7 @@ impl History {
     pub(super) fn to_wire(&self) -> OffsetsState {
         OffsetsState {
             groups: Vec::new(),
+            dead_lettered: Vec::new(),
             history: self.closed.iter().map(|slice| slice.encoded.clone()).collect(),
             open_slices: self.open.iter().map(|(group, slice)| slice.to_wire(group)).collect(),
             history_bytes: self.limit,

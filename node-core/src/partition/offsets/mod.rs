@@ -7,8 +7,10 @@
 //! | `group` | one group's claim and fencing epoch, and its resets |
 //! | `progress` | what one group has acknowledged, been delivered and failed |
 //! | `history` | the bounded history from which a record is traced |
+//! | `dead_lettered` | the records that a recovery must deliver again |
 //! | `error` | the refusals |
 
+mod dead_lettered;
 mod error;
 mod group;
 mod history;
@@ -19,19 +21,22 @@ use std::collections::BTreeMap;
 use quorate_proto::groups::{GroupDirective, GroupName, OffsetSet};
 use quorate_proto::ids::{GroupEpoch, Offset};
 use quorate_proto::internal::offsets_operation::Kind;
-use quorate_proto::internal::{CommittedOffset, OffsetsOperation, OffsetsState};
+use quorate_proto::internal::{CommittedOffset, Manifest, OffsetsOperation, OffsetsState};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1;
 
 pub use error::OffsetsError;
 use quorate_consensus::rule::Rule;
 
+use dead_lettered::DeadLettered;
 use group::GroupState;
 use history::{Event, History};
 use progress::Progress;
 
 /// The estimated memory that the progress of all groups of a partition may use, in bytes. It bounds each checkpoint.
 const PROGRESS_BYTES_MAX: usize = 16 << 20;
+/// A manifest has at most this many acknowledged ranges, because it must fit into one entry (T5).
+const MANIFEST_ACKED_RANGES_MAX: usize = 50_000;
 
 /// The partition's log at the time of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +74,7 @@ pub struct Lag {
 pub struct OffsetStore {
     groups: BTreeMap<GroupName, GroupState>,
     history: History,
+    dead_lettered: DeadLettered,
 }
 
 impl OffsetStore {
@@ -83,6 +89,9 @@ impl OffsetStore {
                 return self.commit(commit, &operation.principal, log).map(OffsetsOutcome::Committed);
             }
             Kind::Requeue(requeue) => self.requeue(requeue, &operation.principal, log)?,
+            Kind::Discard(discard) => {
+                self.dead_lettered.remove(&discard.group.parse()?, &OffsetSet::from_wire(&discard.offsets));
+            }
             Kind::Directive(directive) => self.apply_directive(&directive.clone().try_into()?, log),
             Kind::HistoryBytes(limit) => self.history.set_limit(*limit),
         }
@@ -136,6 +145,13 @@ impl OffsetStore {
         }
         let response = progress.commit_response(log);
         self.groups.entry(name.clone()).or_default().on_committed(commit, progress);
+        for event in &events {
+            match event.kind {
+                v1::TraceEventKind::DeadLettered => self.dead_lettered.insert(&name, &event.offsets),
+                v1::TraceEventKind::Acked => self.dead_lettered.remove(&name, &event.offsets),
+                _ => {}
+            }
+        }
         events.into_iter().for_each(|event| self.history.record(&name, &actor, event, log.time));
         Ok(response)
     }
@@ -147,6 +163,7 @@ impl OffsetStore {
         }
         if self.groups.get_mut(&name).ok_or(OffsetsError::NoOffset)?.requeue(offset)? {
             let event = Event::new(v1::TraceEventKind::Requeued, offset..offset.next());
+            self.dead_lettered.remove(&name, &event.offsets);
             self.history.record(&name, principal, event, log.time);
         }
         Ok(())
@@ -160,6 +177,7 @@ impl OffsetStore {
         let event = group.progress().move_event(v1::TraceEventKind::Reset, directive.offset);
         if directive.deleted {
             self.groups.remove(&directive.group);
+            self.dead_lettered.remove_group(&directive.group);
         } else {
             group.reset(directive);
         }
@@ -249,22 +267,33 @@ impl OffsetStore {
             groups: events.into_iter().map(group_trace).collect(),
             history_since_us: self.history.complete_since(log.time).0,
             as_of_us: log.time.0,
+            lost_through_us: 0,
         }
     }
 
-    /// The committed offset of each group that has one, ordered by name.
+    /// The progress of each group that has an offset, ordered by name, as a manifest holds it (T6).
     #[must_use]
     pub fn committed(&self) -> Vec<CommittedOffset> {
-        self.groups.iter().filter_map(|(name, group)| group.progress().to_committed(name.to_string())).collect()
+        let mut ranges_left = MANIFEST_ACKED_RANGES_MAX;
+        let committed = |(name, group): (&GroupName, &GroupState)| {
+            let mut committed = group.progress().to_committed(name.to_string())?;
+            committed.acked.truncate(ranges_left);
+            ranges_left -= committed.acked.len();
+            Some(CommittedOffset { dead_lettered: self.dead_lettered.of(name), ..committed })
+        };
+        self.groups.iter().filter_map(committed).collect()
     }
 
-    /// Adopts the offsets of a recovered partition.
-    pub(super) fn recover(&mut self, offsets: &[CommittedOffset], log: LogBounds) {
-        for committed in offsets {
+    /// Adopts the progress of a recovered partition. Its history starts now.
+    pub(super) fn recover(&mut self, manifest: &Manifest, log: LogBounds) {
+        for committed in &manifest.groups {
             if let Ok(name) = GroupName::parse_or_cursor(&committed.group) {
-                self.groups.entry(name).or_default().recover(progress::Progress::from_committed(committed, log));
+                let mut progress = Progress::from_committed(committed, log);
+                progress.redeliver(manifest.redelivered(committed));
+                self.groups.entry(name).or_default().recover(progress);
             }
         }
+        self.history.start_at(log.time);
     }
 
     /// The size limit of the history, in bytes.
@@ -277,13 +306,14 @@ impl OffsetStore {
     #[must_use]
     pub fn to_wire(&self) -> OffsetsState {
         let groups = self.groups.iter().map(|(name, group)| group.to_wire(name)).collect();
-        OffsetsState { groups, ..self.history.to_wire() }
+        OffsetsState { groups, dead_lettered: self.dead_lettered.to_wire(), ..self.history.to_wire() }
     }
 
     /// Restores [`Self::to_wire`]. `None` if the state is damaged.
     pub(super) fn from_wire(mut state: OffsetsState) -> Option<Self> {
         let groups = std::mem::take(&mut state.groups).into_iter().map(GroupState::from_wire).collect::<Option<_>>()?;
-        Some(Self { groups, history: History::from_wire(state)? })
+        let dead_lettered = DeadLettered::from_wire(&state.dead_lettered)?;
+        Some(Self { groups, dead_lettered, history: History::from_wire(state)? })
     }
 }
 

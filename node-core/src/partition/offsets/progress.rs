@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use quorate_consensus::rule::Rule;
 use quorate_proto::groups::{
-    GroupName, OffsetSet, ACKED_RANGES_MAX, DELIVERED_RANGES_MAX, FAILURES_MAX, REQUEUED_MAX, RETRIES_MAX,
+    OffsetSet, ACKED_RANGES_MAX, DELIVERED_RANGES_MAX, FAILURES_MAX, REQUEUED_MAX, RETRIES_MAX,
 };
 use quorate_proto::ids::Offset;
 use quorate_proto::internal::CommittedOffset;
@@ -275,16 +275,16 @@ impl Progress {
         }
     }
 
-    /// The part that a manifest holds (T5). Records that a consumer has acknowledged out of order are delivered again.
+    /// The part that a manifest holds (T6). It has no delivery counts and no failures.
     pub(super) fn to_committed(&self, group: String) -> Option<CommittedOffset> {
-        let settled = if group == GroupName::DEAD_LETTER_CURSOR { self.acked.to_wire() } else { Vec::new() };
+        let acked = self.acked.to_wire();
         let requeued = self.requeued.iter().map(|offset| offset.get()).collect();
-        Some(CommittedOffset { group, offset: self.offset?.get(), settled, requeued })
+        Some(CommittedOffset { group, offset: self.offset?.get(), acked, requeued, dead_lettered: Vec::new() })
     }
 
     /// The progress in a recovered log. It may reach into the gap, but not to the offsets that new records will get.
     pub(super) fn from_committed(committed: &CommittedOffset, log: LogBounds) -> Self {
-        let mut acked = OffsetSet::from_wire(&committed.settled);
+        let mut acked = OffsetSet::from_wire(&committed.acked);
         acked.remove_range(log.high..Offset(u64::MAX));
         let mut progress = Self { acked, ..Self::default() };
         progress.advance_to(Offset(committed.offset).min(log.high));
@@ -295,6 +295,26 @@ impl Progress {
             let _ = progress.requeue(offset);
         }
         progress
+    }
+
+    /// Makes these records need delivery again, however many they are. Requeuing is cheaper for the member, which
+    /// otherwise reads the log from the lowest of them on.
+    pub(super) fn redeliver(&mut self, mut offsets: OffsetSet) {
+        // These need delivery already.
+        self.unacked_in(Offset::ZERO..Offset(u64::MAX)).into_iter().for_each(|range| offsets.remove_range(range));
+        let each = |range: Range<Offset>| (range.start.get()..range.end.get()).map(Offset);
+        let is_refused = |offset: &Offset| self.requeue(*offset).is_err();
+        let refused = offsets.ranges().flat_map(each).find(is_refused);
+        let (Some(first), Some(committed)) = (refused, self.offset) else { return };
+        offsets.remove_range(Offset::ZERO..first);
+        self.acked.insert_range(first..committed);
+        self.offset = Some(first.min(committed));
+        offsets.ranges().for_each(|range| self.acked.remove_range(range));
+        if self.acked.range_count() > ACKED_RANGES_MAX {
+            // Commits need spare ranges, so the later records are all delivered again.
+            let cut = self.acked.ranges().nth(ACKED_RANGES_MAX / 2).map_or(first, |range| range.start);
+            self.acked.remove_range(cut..Offset(u64::MAX));
+        }
     }
 
     pub(super) fn to_wire(&self) -> v1::Progress {

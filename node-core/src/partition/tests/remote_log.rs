@@ -1,10 +1,11 @@
-//! The remote log (T1, T3), and recovery from a manifest (T5).
+//! The remote log (T1, T3), and recovery from a manifest (T5, T6).
 
 use quorate_proto::entry::KeyToResolve;
-use quorate_proto::hash::key_hash;
+use quorate_proto::hash::{key_hash, PayloadHash};
 use quorate_proto::internal::offsets_operation::Kind;
 use quorate_proto::internal::tiering_entry::Change;
-use quorate_proto::internal::{CommittedOffset, Extent, Manifest, OffsetsOperation, Page};
+use quorate_proto::internal::{CommittedOffset, Extent, Manifest, OffsetsOperation, Page, RecoveredKeys};
+use quorate_proto::key_run::{self, KeyItem, VOID};
 use quorate_proto::tiering::{JobId, RECOVERY_GAP};
 use quorate_proto::v1;
 
@@ -162,29 +163,68 @@ fn a_second_recovery_keeps_the_first_gap_and_skips_all_known_offsets() {
     assert_eq!(gaps, [Offset(30)..Offset(100), Offset(110)..Offset(500 + RECOVERY_GAP)]);
 }
 
-#[test]
-fn settled_dead_letters_and_requeued_records_are_recovered_above_the_low_watermark() {
-    let groups = |acked_end, requeued| {
-        let settled = vec![quorate_proto::v1::OffsetRange { start: 20, end: acked_end }];
-        let cursor = quorate_proto::groups::GroupName::DEAD_LETTER_CURSOR.to_owned();
-        vec![CommittedOffset { group: cursor, offset: 17, settled, requeued }]
-    };
-    let mut state = partition();
-    change(&mut state, Change::Recover(Manifest { groups: groups(40, vec![3, 16, 35]), ..manifest() }));
-    assert_eq!(restored(&state).offsets().committed(), groups(40, vec![16, 35]));
+fn ranges(pairs: impl IntoIterator<Item = (u64, u64)>) -> Vec<v1::OffsetRange> {
+    pairs.into_iter().map(|(start, end)| v1::OffsetRange { start, end }).collect()
 }
 
 #[test]
-fn a_key_from_before_the_recovery_counts_as_evicted() {
+fn acknowledgements_and_requeued_records_are_recovered_and_dead_letters_are_delivered_again() {
+    let group = |requeued, dead_lettered| {
+        vec![CommittedOffset { group: "g".into(), offset: 17, acked: ranges([(20, 40)]), requeued, dead_lettered }]
+    };
     let mut state = partition();
-    change(&mut state, Change::Recover(manifest()));
-    for state in [restored(&state), state] {
+    // Retention has deleted the first dead letter's record, and the last one's was never uploaded.
+    let groups = group(vec![3, 16, 35], ranges([(4, 5), (15, 16), (22, 23), (38, 39)]));
+    change(&mut state, Change::Recover(Manifest { groups, ..manifest() }));
+    let state = restored(&state);
+    assert_eq!(state.offsets().committed(), group(vec![15, 16, 22, 35], Vec::new()));
+    assert_eq!(state.offsets().trace(Offset(21), &[], state.bounds()).history_since_us, T0 + MINUTE);
+}
+
+#[test]
+fn any_number_of_dead_letters_is_delivered_again() {
+    for (count, expected_lag) in [(1_000, 1_000), (5_000, 5_000), (30_000, 54_000)] {
+        let dead_lettered = ranges((0..count).map(|number| (2 * number, 2 * number + 1)));
+        let end = 2 * count;
+        let groups = vec![CommittedOffset { group: "g".into(), offset: end, dead_lettered, ..Default::default() }];
+        let mut state = partition();
+        let extents = vec![segment(0, end)];
+        change(&mut state, Change::Recover(Manifest { end, extents, groups, ..Manifest::default() }));
+        let name = "g".parse().unwrap();
+        assert_eq!(state.offsets().lag(&name, state.bounds(), &state.remote().gaps()).records, expected_lag);
+        let state_of = |offset| state.offsets().trace(Offset(offset), &[], state.bounds()).groups[0].state();
+        assert!((0..count).all(|number| state_of(2 * number) == v1::RecordState::Waiting));
+    }
+}
+
+#[test]
+fn keys_and_voids_are_recovered_once_and_older_ones_count_as_evicted() {
+    let item = |key: &str, offset| KeyItem { key: key_hash(key.as_bytes()), payload: PayloadHash(1), offset };
+    let keys = |number, items: &[KeyItem]| {
+        Change::RecoverKeys(RecoveredKeys { number, run: key_run::encode(LogIndex::ZERO, LogTime::ZERO, items) })
+    };
+    let extents = vec![Extent { first_time_us: T0, ..segment(10, 30) }];
+    let mut state = partition();
+    change(&mut state, Change::Recover(Manifest { extents, recovered_at_us: 5, key_objects: 2, ..manifest() }));
+    let changes = [
+        keys(6, &[item("early", VOID)]),
+        keys(5, &[item("paid", Offset(15)), item("paid", Offset(29))]),
+        keys(5, &[item("repeated", VOID)]),
+        keys(6, &[item("paid", VOID), item("void", VOID)]),
+    ];
+    let runs = changes.map(|keys| change(&mut state, keys).entry.keys);
+    for state in [Partition::restore("default/orders/0", &state.state_bytes(), runs).unwrap(), state] {
+        assert_eq!((state.key_count(), state.remote().next_key_object()), (2, None));
+        assert_eq!(state.voids().newest(), Some(key_hash(b"void")), "the next manifest lists it again");
         assert!(!state.key_horizon(LogTime(T0 + HOUR)).shortened, "the window is not too small");
-        for (created_at, expected) in
-            [(0, KeyStatus::Evicted), (T0, KeyStatus::Evicted), (T0 + HOUR, KeyStatus::Unseen)]
-        {
-            let query = KeyToResolve { key: key_hash(b"k"), created_at: LogTime(created_at) };
-            assert_eq!(state.key_outcome(&query, &KeyIndexResults::new()).unwrap(), expected);
+        for (key, created_at, expected) in [
+            ("paid", 0, KeyStatus::Committed(Offset(15), PayloadHash(1))),
+            ("void", 0, KeyStatus::Void),
+            ("other", T0, KeyStatus::Evicted),
+            ("other", T0 + 1, KeyStatus::Unseen),
+        ] {
+            let query = KeyToResolve { key: key_hash(key.as_bytes()), created_at: LogTime(created_at) };
+            assert_eq!(state.key_outcome(&query, &KeyIndexResults::new()).unwrap(), expected, "{key}");
         }
     }
 }

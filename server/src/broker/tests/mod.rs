@@ -71,6 +71,7 @@ fn node_with(limits: ClientLimits) -> Node {
         partition_count: 1,
         partitioner: quorate_proto::slot::Partitioner::Xxh3,
         recovered_from: None,
+        lost_through: Default::default(),
         group: RaftGroupId(5),
         replica: ReplicaId(1),
         topic: "default/orders".into(),

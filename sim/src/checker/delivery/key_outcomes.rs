@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_node_core::partition::KeyStatus;
 use quorate_proto::ids::{Offset, RaftGroupId};
 
 use crate::checker::Violation;
@@ -12,6 +13,22 @@ use crate::time::Instant;
 
 /// Checker name in violation reports.
 pub const NAME: &str = "key outcomes are final";
+/// Checker name: a recovered partition has a wrong answer about a key of the lost cluster (protocol T6, I9).
+pub const ACROSS_RECOVERY: &str = "key outcomes hold across a recovery";
+/// The lost cluster had voided these keys. Each is in a key object of its own.
+pub const RECOVERED_VOIDS: [&str; 2] = ["void-1", "void-2"];
+/// The lost cluster had acknowledged a record with this key, and had not uploaded it.
+pub const LOST_KEY: &str = "lost";
+
+/// Checks the answer about [`LOST_KEY`] or one of [`RECOVERED_VOIDS`]. `None` for any other key.
+#[must_use]
+pub fn check_across_recovery(now: Instant, key: &[u8], status: KeyStatus) -> Option<Result<(), Violation>> {
+    let is_void = RECOVERED_VOIDS.iter().any(|void| void.as_bytes() == key);
+    let expected = if is_void { KeyStatus::Void } else { KeyStatus::MayBeLost };
+    let wrong = || Violation::new(ACROSS_RECOVERY, now, format!("{expected:?} is reported as {status:?}"));
+    let is_true = status == expected || status == KeyStatus::Evicted;
+    (is_void || key == LOST_KEY.as_bytes()).then(|| is_true.then_some(()).ok_or_else(wrong))
+}
 
 /// A record's outcome as reported to a client, by a lookup or a receipt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,11 +7,15 @@ use std::time::Duration;
 use quorate_node_core::node::tiering::{JobFailure, JobResult, TieringJob};
 use quorate_node_core::node::NodeEvent;
 use quorate_node_core::partition::RemoteLog;
-use quorate_proto::ids::{Incarnation, NodeId, Offset, RaftGroupId, TopicId};
+use quorate_proto::hash::{key_hash, PayloadHash};
+use quorate_proto::ids::{Incarnation, LogIndex, NodeId, Offset, RaftGroupId, TopicId};
 use quorate_proto::internal::tiering_entry::Change;
-use quorate_proto::internal::{Extent, Manifest, Page};
+use quorate_proto::internal::{Extent, Manifest, Page, RecoveredKeys};
+use quorate_proto::key_run::{self, KeyItem, VOID};
 use quorate_proto::tiering::{JobId, ObjectName, Recovery, RECOVERY_GAP};
+use quorate_proto::time::LogTime;
 
+use crate::checker::delivery::key_outcomes::RECOVERED_VOIDS;
 use crate::checker::durability::tiered_records;
 use crate::model::object_store::{Folder, Object, StoreFault};
 use crate::model::storage::Upload;
@@ -27,7 +31,7 @@ const LOST_END: Offset = Offset(1_000_000);
 
 impl World {
     /// Returns true if the run's topic is recovered from the bucket.
-    fn is_recovered(&self) -> bool {
+    pub(crate) fn is_recovered(&self) -> bool {
         self.plan.tiering.as_ref().is_some_and(|tiering| tiering.recover_at.is_some())
     }
 
@@ -51,13 +55,18 @@ impl World {
         self.store.fail(StoreFault::Down, tiering.recover_at.unwrap_or_default());
     }
 
-    /// Returns a partition's folder. That of a recovered topic starts with the manifest of an empty history.
+    /// Returns a partition's folder. That of a recovered topic starts with an empty history and its voids.
     fn folder(&mut self, group: RaftGroupId) -> &mut Folder {
         let is_recovered = self.is_recovered();
         self.store.folders.entry(group).or_insert_with(|| {
-            let empty = Manifest { high_watermark: LOST_IN_MANIFEST, ..Manifest::default() };
-            let manifest = is_recovered.then(|| (ObjectName::RECOVERY, Object::Manifest(Box::new(empty))));
-            Folder { objects: manifest.into_iter().collect() }
+            let empty = Manifest { high_watermark: LOST_IN_MANIFEST, key_objects: 2, ..Manifest::default() };
+            let keys = (0..).zip(RECOVERED_VOIDS).map(|(number, key)| {
+                let void = KeyItem { key: key_hash(key.as_bytes()), payload: PayloadHash(0), offset: VOID };
+                let run = key_run::encode(LogIndex::ZERO, LogTime::ZERO, &[void]);
+                (ObjectName::Keys(number), Object::Keys(RecoveredKeys { number, run }))
+            });
+            let objects = keys.chain([(ObjectName::RECOVERY, Object::Manifest(Box::new(empty)))]);
+            Folder { objects: objects.filter(|_| is_recovered).collect() }
         })
     }
 
@@ -100,6 +109,10 @@ impl World {
             TieringJob::Recover => match self.folder(group).objects.get(&ObjectName::RECOVERY) {
                 Some(Object::Manifest(manifest)) => Ok(Some(Change::Recover((**manifest).clone()))),
                 _ => Err("there is no manifest to recover from".into()),
+            },
+            TieringJob::RecoverKeys(number) => match self.folder(group).objects.get(&ObjectName::Keys(number)) {
+                Some(Object::Keys(keys)) => Ok(Some(Change::RecoverKeys(keys.clone()))),
+                _ => Err("the key object is missing".into()),
             },
             TieringJob::WriteManifest(manifest) => {
                 self.write_object(group, ObjectName::Manifest(id), Object::Manifest(manifest));

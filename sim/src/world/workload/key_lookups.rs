@@ -14,8 +14,9 @@ use quorate_proto::entry::{BatchMeta, KeyToResolve};
 use quorate_proto::hash::key_hash;
 use quorate_proto::ids::{NodeId, RaftGroupId, Ticket};
 use quorate_proto::refusal::Refusal;
+use quorate_proto::time::LogTime;
 
-use crate::checker::delivery::key_outcomes::ReportedOutcome;
+use crate::checker::delivery::key_outcomes::{check_across_recovery, ReportedOutcome, LOST_KEY, RECOVERED_VOIDS};
 use crate::checker::liveness::availability;
 use crate::model::client::{record_key, SentRecord};
 use crate::model::network::Host;
@@ -27,6 +28,8 @@ use crate::world::{Event, Message, World};
 const LOOKUP_INTERVAL: (Duration, Duration) = (Duration::from_millis(400), Duration::from_millis(1_200));
 /// Share of requests that resolve instead of only looking up, per mille.
 const RESOLVE_PER_MILLE: u64 = 400;
+/// In a recovered topic: share of requests about a key of the lost cluster, per mille.
+const OLD_KEY_PER_MILLE: u64 = 300;
 /// Maximum delay of a duplicated request.
 const MAX_DUPLICATE_DELAY: Duration = Duration::from_millis(4_000);
 /// Deadline of a resolve request at the node.
@@ -79,7 +82,12 @@ impl World {
     fn choose_key(&mut self) -> Option<KeyRequest> {
         let resolve = self.rng.per_mille(RESOLVE_PER_MILLE);
         let (record_key, sent) = self.client.pick(self.now, resolve, &mut self.rng)?;
-        self.key_request(&record_key, sent, resolve)
+        let request = self.key_request(&record_key, sent, resolve)?;
+        if self.is_recovered() && self.rng.per_mille(OLD_KEY_PER_MILLE) {
+            let key = Bytes::from(*self.rng.pick(&[LOST_KEY, RECOVERED_VOIDS[0], RECOVERED_VOIDS[1]]));
+            return Some(KeyRequest { key, key_created_at: LogTime::ZERO, ..request });
+        }
+        Some(request)
     }
 
     /// Resolves some abandoned records and schedules the next round.
@@ -158,15 +166,24 @@ impl World {
     /// Handles a response in the application.
     pub(crate) fn on_key_response(&mut self, number: u64, result: &Result<KeyReport, Refusal>) {
         let Some((request, began)) = self.key_requests.in_flight.remove(&number) else { return };
-        let KeyRequest { group, value, resolve, .. } = request;
+        let KeyRequest { group, value, key, resolve, .. } = request;
         let Ok(report) = result else {
             self.coverage.count("key requests refused");
             return;
         };
+        if let Some(result) = check_across_recovery(self.now, &key, report.outcome) {
+            self.coverage.count("lookups of a lost cluster's keys");
+            return self.check(result);
+        }
         let outcome = match report.outcome {
             KeyStatus::Committed(offset, _) => ReportedOutcome::Committed(offset),
             KeyStatus::Void => ReportedOutcome::Void,
             KeyStatus::Unseen => ReportedOutcome::Unseen,
+            KeyStatus::MayBeLost => {
+                // It cannot be resolved. It must not hide an outcome that this cluster has reported.
+                self.key_requests.unresolved.remove(&value);
+                ReportedOutcome::Unseen
+            }
             KeyStatus::Evicted => {
                 self.coverage.count("lookups outside the key window");
                 let result = self.check_may_expire(&format!("the outcome of {value:?}"));

@@ -1,44 +1,18 @@
-//! Disaster recovery: finds a topic in a bucket, and copies it into another cluster's folder (protocol T5).
-//!
-//! The source is only read. So a recovery can be rehearsed against the bucket of a running cluster, and the recovered
-//! topic does not depend on the source afterwards.
+//! Finds a topic in a bucket, and selects the manifests to recover it from.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{stream, StreamExt, TryStreamExt};
 use quorate_proto::groups::OffsetSet;
 use quorate_proto::ids::{ClusterId, Offset, PartitionNo, Term, TopicId};
 use quorate_proto::internal::{Extent, Manifest};
-use quorate_proto::tiering::{JobId, ObjectName};
 
+use super::error::RecoveryError;
 use crate::{Bucket, BucketError, PartitionFolder};
 
-/// The number of requests in flight. Each copy holds one segment in memory.
+/// The number of manifests that are read at the same time.
 const CONCURRENCY: usize = 8;
-
-/// Why a recovery has failed.
-#[derive(Debug)]
-pub struct RecoveryError {
-    /// The request that failed.
-    pub cause: BucketError,
-    /// For a damaged object: its partition, and its offsets unless it is the manifest.
-    pub damage: Option<(u32, Option<Range<u64>>)>,
-}
-
-impl RecoveryError {
-    fn at(partition: u32, extent: Option<&Extent>) -> impl FnOnce(BucketError) -> Self {
-        let offsets = extent.map(|extent| extent.base..extent.end);
-        move |cause| Self { damage: cause.is_damage().then_some((partition, offsets)), cause }
-    }
-}
-
-impl From<BucketError> for RecoveryError {
-    fn from(cause: BucketError) -> Self {
-        Self { cause, damage: None }
-    }
-}
 
 /// A topic that has objects in a bucket.
 #[derive(Clone, Debug)]
@@ -49,6 +23,8 @@ pub struct StoredTopic {
     pub id: TopicId,
     /// The manifest of one of its partitions, which has the name and the settings, or why none is readable.
     pub manifest: Result<Manifest, BucketError>,
+    /// The folder has only the copies of a recovery, and no leader has served them.
+    pub is_unfinished_copy: bool,
 }
 
 /// Lists the topics of all clusters. `bucket` is their `object_store_url`.
@@ -60,24 +36,33 @@ pub async fn list_topics(bucket: &Bucket) -> Result<Vec<StoredTopic>, BucketErro
     for cluster in bucket.folders().await?.iter().filter_map(|name| ClusterId::from_hex(name)) {
         let folder = bucket.folder(cluster);
         for id in folder.folders().await?.iter().filter_map(|name| TopicId::from_hex(name)) {
-            let mut manifest = None;
-            for number in folder.folder(id).folders().await?.iter().filter_map(|name| name.parse().ok()) {
-                match PartitionFolder::new(&folder, id, PartitionNo(number)).newest_manifest().await {
-                    Err(error) if !error.is_damage() => return Err(error),
-                    found => manifest = found.transpose().or(manifest),
-                }
-                if matches!(manifest, Some(Ok(_))) {
-                    break;
-                }
-            }
-            let missing = || Err(BucketError::Missing(folder.url_of(&format!("{id}/*/manifests/*"))));
-            topics.push(StoredTopic { cluster, id, manifest: manifest.unwrap_or_else(missing) });
+            topics.push(StoredTopic::read(&folder, cluster, id).await?);
         }
     }
     Ok(topics)
 }
 
 impl StoredTopic {
+    /// `folder` is the cluster's.
+    async fn read(folder: &Bucket, cluster: ClusterId, id: TopicId) -> Result<Self, BucketError> {
+        let missing = Err(BucketError::Missing(folder.url_of(&format!("{id}/*/manifests/*"))));
+        let mut topic = Self { cluster, id, manifest: missing, is_unfinished_copy: true };
+        for number in folder.folder(id).folders().await?.iter().filter_map(|name| name.parse().ok()) {
+            let partition = PartitionFolder::new(folder, id, PartitionNo(number));
+            match partition.newest_manifest().await {
+                Ok(Some(manifest)) if manifest.recovered_at_us == 0 => {
+                    return Ok(Self { manifest: Ok(manifest), is_unfinished_copy: false, ..topic });
+                }
+                Ok(Some(manifest)) => topic.manifest = Ok(manifest),
+                Ok(None) => {}
+                Err(error) if error.is_damage() => topic.manifest = topic.manifest.or(Err(error)),
+                Err(error) => return Err(error),
+            }
+            topic.is_unfinished_copy &= partition.list().await?.keys().all(|name| name.job().term == Term::ZERO);
+        }
+        Ok(topic)
+    }
+
     /// The folder of one partition.
     #[must_use]
     pub fn partition(&self, bucket: &Bucket, number: u32) -> PartitionFolder {
@@ -129,6 +114,7 @@ fn empty_manifest(other: &Manifest, partition: u32, end: u64) -> Manifest {
     let mut gaps = OffsetSet::default();
     gaps.insert_range(Offset(end)..Offset(high_watermark));
     let empty = Manifest { extents: Vec::new(), groups: Vec::new(), gaps: gaps.to_wire(), ..other.clone() };
+    let empty = Manifest { key_count: 0, keys_evicted_through_us: 0, voids: None, ..empty };
     Manifest { partition, low_watermark: end, end, high_watermark, ..empty }
 }
 
@@ -150,39 +136,4 @@ async fn narrow(folder: &PartitionFolder, manifest: Manifest, range: &Range<u64>
         || BucketError::Invalid(format!("partition {} has no whole object within these offsets", manifest.partition));
     let (first, last) = extents.first().zip(extents.last()).ok_or_else(nothing)?;
     Ok(Manifest { low_watermark: start(first), end: last.end, extents, ..manifest })
-}
-
-/// Verifies and copies the objects of a manifest, and then writes [`ObjectName::RECOVERY`]. `copied` counts the bytes.
-///
-/// # Errors
-/// The first request that failed, or the first damaged object. The caller should delete the copies.
-pub async fn copy_partition(
-    from: &PartitionFolder,
-    to: &PartitionFolder,
-    manifest: &Manifest,
-    copied: &AtomicU64,
-) -> Result<(), RecoveryError> {
-    // The copies get term 0, so that they precede every job of the new cluster.
-    let job = |extent: &Extent| JobId { term: Term::ZERO, sequence: extent.base };
-    let copy = |segment: Extent| async move {
-        let data = from.read_segment(&segment).await.map_err(RecoveryError::at(manifest.partition, Some(&segment)))?;
-        let copy = Extent { term: 0, sequence: job(&segment).sequence, ..segment };
-        to.create(copy.name(), data).await?;
-        copied.fetch_add(copy.bytes, Ordering::Relaxed);
-        Ok::<_, RecoveryError>(copy)
-    };
-    let copy_all =
-        |segments: Vec<Extent>| stream::iter(segments).map(copy).buffered(CONCURRENCY).try_collect::<Vec<_>>();
-    let mut extents = Vec::new();
-    for run in manifest.extents.chunk_by(|left, right| !left.is_page() && !right.is_page()) {
-        match run {
-            [page] if page.is_page() => {
-                let segments =
-                    from.segments_of(page).await.map_err(RecoveryError::at(manifest.partition, Some(page)))?;
-                extents.push(to.write_page(job(page), copy_all(segments).await?).await?);
-            }
-            segments => extents.extend(copy_all(segments.to_vec()).await?),
-        }
-    }
-    Ok(to.write_manifest(ObjectName::RECOVERY, &Manifest { extents, ..manifest.clone() }).await?)
 }
