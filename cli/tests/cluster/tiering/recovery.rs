@@ -88,7 +88,7 @@ async fn fail_some(cluster: &Cluster) {
         let delivery = member.next().await.expect("it is open").expect("a record");
         match delivery.offset.get() {
             1 | 2 => delivery.dead_letter("bad").await.expect("it is stored"),
-            _ => delivery.ack(),
+            _ => drop(delivery.ack()),
         }
     }
     drop(first);

@@ -4,6 +4,7 @@ use quorate_proto::control::{Assignment, Assignments, Retention, SessionDown};
 use quorate_proto::entry::{BatchMeta, KeyToResolve};
 use quorate_proto::ids::Ticket;
 use quorate_proto::time::BootTime;
+use quorate_proto::time::LogTime;
 
 use super::harness::{assignment, assignments, Cluster, GROUP};
 use super::keys::{key_to_resolve, keyed_batch};
