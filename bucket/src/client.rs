@@ -22,6 +22,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const MIN_BYTES_PER_SECOND: u64 = 1 << 20;
 /// The time allowed for all requests of [`Bucket::check`].
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+/// The name of the object that [`Bucket::marker`] reads.
+const MARKER: &str = "marker";
 /// S3 lists or deletes this many objects in one request.
 const OBJECTS_PER_REQUEST: usize = 1_000;
 
@@ -93,6 +95,21 @@ impl Bucket {
         };
         let timed_out = |_| Err(self.unavailable("use", &format!("no answer within {CHECK_TIMEOUT:?}")));
         tokio::time::timeout(CHECK_TIMEOUT, requests).await.unwrap_or_else(timed_out)
+    }
+
+    /// Reads the random marker of this folder, and writes one if there is none. Two hosts that read the same marker
+    /// share the folder, or one of them has a copy of it.
+    ///
+    /// # Errors
+    /// `Unavailable`, also if another host has just written it.
+    pub async fn marker(&self) -> Result<Bytes, BucketError> {
+        match self.get(MARKER).await {
+            Err(BucketError::Missing(_)) => {
+                let marker = Bytes::from(format!("{:032x}\n", rand::random::<u128>()));
+                self.create(MARKER, marker.clone()).await.map(|()| marker)
+            }
+            found => found,
+        }
     }
 
     /// In a `file://` store, checks that this process creates files with the same owner as this folder. It blocks.

@@ -81,6 +81,10 @@ pub enum Rule {
     KnownFeatureLevel,
     /// A retried administrative call is answered without being executed again.
     IdempotentAdminCalls,
+    /// A call that reuses an operation ID for another request is refused.
+    OperationNamesOneRequest,
+    /// W7: a setting that keeps less is enforced only with a plan token, or after a grace period.
+    RetentionGracePeriod,
     /// L3: a lease is renewed only once a majority confirmed that this observer still leads.
     RenewalConfirmed,
     /// M1: a replica whose disk was lost never returns under its old ID.

@@ -191,7 +191,9 @@ groups:
           runbook_url: '{{ or $externalLabels.quorate_docs "docs" }}/runbooks/object-store-unavailable.md'
 
       - alert: QuorateObjectDamaged
-        expr: increase(quorate_object_store_damaged_total[1h]) > 0
+        expr: >-
+          increase(quorate_object_store_damaged_total[1h]) > 0
+          or max without (topic, partition) (quorate_tiered_damaged) > 0
         labels:
           severity: critical
         annotations:

@@ -216,9 +216,9 @@ pub fn later_commands() -> Vec<DirectoryCommand> {
         change_group(GroupChange::Members(leave)),
         change_group(GroupChange::Reset { topic, planned_at: GroupEpoch(2), reset }),
         change_group(GroupChange::Delete),
-        CommandKind::Topic(TopicCommand::Alter { topic, change: Default::default() }),
+        CommandKind::Topic(TopicCommand::Alter { topic, change: Default::default(), grace_period: day }),
         CommandKind::Topic(TopicCommand::Delete { topic, grace_period: day }),
-        CommandKind::Topic(TopicCommand::AdvanceGracePeriod { topic, elapsed: day / 2 }),
+        CommandKind::Topic(TopicCommand::AdvanceGracePeriod { topic, started: NOW, elapsed: day / 2 }),
         CommandKind::Topic(TopicCommand::Restore { topic }),
     ];
     kinds.map(command).into()

@@ -3,7 +3,7 @@
 from confluent_kafka import KafkaError
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 
-from support import BOOTSTRAP, LIMIT, admin, create_topic, error_code, quorate, quorate_json, unique, until
+from support import BOOTSTRAP, LIMIT, admin, create_topic, error_code, fill, quorate, quorate_json, unique, until
 
 
 def only(futures):
@@ -54,6 +54,12 @@ def test_retention_is_described_and_altered():
         only(client.incremental_alter_configs([ConfigResource("topic", topic, incremental_configs=[entry])]))
 
     assert retention() == ("-1", "-1")
+    fill(topic, 1, 1)
+    change("retention.ms", "600000")
+    pending = quorate_json("topic", "describe", topic)
+    assert (pending["retention_age_ms"], pending["enforced"]["retention_age_ms"]) == (600_000, None)
+    change("retention.ms", "-1")
+    assert "enforced" not in quorate_json("topic", "describe", topic)
     change("retention.ms", "600000")
     change("retention.bytes", "5000000")
     assert retention() == ("600000", "5000000")
@@ -61,6 +67,7 @@ def test_retention_is_described_and_altered():
     assert retention() == ("-1", "5000000")
     only(client.alter_configs([ConfigResource("topic", topic, set_config={"retention.ms": "700000"})]))
     assert retention() == ("700000", "-1")
+    assert error_code(lambda: change("remote.storage.enable", "true")) == KafkaError.POLICY_VIOLATION
     assert error_code(lambda: change("cleanup.policy", "compact")) == KafkaError.INVALID_CONFIG
 
 

@@ -21,6 +21,8 @@ pub const MAX_CONCURRENT_MOVES: &str = "max_concurrent_moves";
 pub const LEADER_BALANCE_DELAY_S: &str = "leader_balance_delay_s";
 /// The oldest version of the SDK that may connect.
 pub const MIN_CLIENT_VERSION: &str = "min_client_version";
+/// The ID of the object store that the data nodes may use (protocol T7). The observers set it on first use.
+pub const OBJECT_STORE_ID: &str = "object_store_id";
 /// The log filter.
 pub const LOG_FILTER: &str = "log_filter";
 
@@ -31,13 +33,14 @@ pub const CLUSTER_SOURCE: &str = "cluster";
 const MAX_TEXT_BYTES: usize = 512;
 
 /// Every key with its range, inclusive. Keys without a range have text values.
-const KEYS: [(&str, Option<(u64, u64)>); 9] = [
+const KEYS: [(&str, Option<(u64, u64)>); 10] = [
     (CATCH_UP_BYTES_PER_SECOND, Some((1 << 20, u64::MAX))),
     (CONSUMER_BYTES_PER_SECOND, Some((0, u64::MAX))),
     (LEADER_BALANCE_DELAY_S, Some((0, 7 * 86_400))),
     (LOG_FILTER, None),
     (MAX_CONCURRENT_MOVES, Some((1, 64))),
     (MIN_CLIENT_VERSION, None),
+    (OBJECT_STORE_ID, Some((1, u64::MAX))),
     (PRINCIPAL_BYTES_PER_SECOND, Some((0, u64::MAX))),
     (PRINCIPAL_MAX_BYTES, Some((0, u64::MAX))),
     (SNAPSHOT_BYTES_PER_SECOND, Some((1 << 16, u64::MAX))),

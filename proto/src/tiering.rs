@@ -144,6 +144,12 @@ impl Extent {
         self.page_segments > 0
     }
 
+    /// The offsets that it covers.
+    #[must_use]
+    pub fn offsets(&self) -> std::ops::Range<Offset> {
+        Offset(self.base)..Offset(self.end)
+    }
+
     /// The object's name.
     #[must_use]
     pub fn name(&self) -> ObjectName {

@@ -13,7 +13,7 @@ use crate::checker::leadership::{
     fence_window, handoff_target, handoff_timeout, lease_renewals, leases, permits, single_leader,
 };
 use crate::checker::liveness::{availability, membership, slow_links};
-use crate::checker::observers::{admin_calls, directory_agreement, placement};
+use crate::checker::observers::{admin_calls, directory_agreement, grace_period, placement};
 use crate::checker::replication::{leader_completeness, offsets};
 use crate::plan::Mode;
 use crate::trace::TraceMode;
@@ -124,6 +124,18 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("handoff to a paused node (H1)", Rule::HealthyHandoffTarget, Mode::Handoff, &[handoff_target::NAME]),
     mutant("handoff without a timeout (H2)", Rule::HandoffDeadline, Mode::Handoff, &[handoff_timeout::NAME]),
     mutant("a duplicate admin call is executed", Rule::IdempotentAdminCalls, Mode::Handoff, &[admin_calls::NAME]),
+    mutant(
+        "a reused operation ID makes a call a no-op",
+        Rule::OperationNamesOneRequest,
+        Mode::Observers,
+        &[admin_calls::NAME],
+    ),
+    mutant(
+        "retention shrinks without a grace period (W7)",
+        Rule::RetentionGracePeriod,
+        Mode::Observers,
+        &[grace_period::NAME],
+    ),
     mutant("basis from an uncommitted permit (P1)", Rule::CommittedPermit, Mode::Observers, &[permits::NAME]),
     mutant("read from applied state (R1, F1)", Rule::ReadBarrier, Mode::Generic, &[linearizability::NAME]),
     mutant(

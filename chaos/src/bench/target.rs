@@ -99,7 +99,10 @@ async fn delete_topic(admin: &Admin, topic: &str) -> Result<bool, Error> {
         }
     }
     // A deleted topic keeps its reserved key capacity, so shrink that first. This is only an optimisation.
-    let _ = admin.alter_topic(topic, TopicOptions::new().keys_min(KEYS_MIN_FLOOR)).await;
+    let fewest_keys = TopicOptions::new().keys_min(KEYS_MIN_FLOOR);
+    if let Ok(plan) = admin.plan_topic_change(topic, fewest_keys.clone()).await {
+        let _ = admin.alter_topic_now(topic, fewest_keys, &plan.token).await;
+    }
     let plan = admin.plan_topic_deletion(topic).await?;
     admin.delete_topic(topic, &plan.token).await?;
     Ok(true)

@@ -74,11 +74,6 @@ impl CliError {
         Self { reason: Reason::Deadline.as_str(), retryable: true, ..Self::error(message) }
     }
 
-    /// The plan token does not belong to this change, or has expired.
-    pub fn plan_stale(message: impl Into<String>) -> Self {
-        Self { reason: Reason::PlanStale.as_str(), ..Self::error(message) }
-    }
-
     /// Marks the operation as possibly applied.
     pub fn with_unknown_outcome(self) -> Self {
         Self { maybe_applied: true, ..self }

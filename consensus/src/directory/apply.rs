@@ -24,6 +24,9 @@ impl Directory {
         self.skip_to(index, term);
         let version = self.version;
         let DirectoryCommand { at, operation, call, kind } = command;
+        if let Err(refusal) = self.operations.check(operation) {
+            return ApplyOutcome { result: Err(refusal), changed: false };
+        }
         let (is_audited, is_retry) = (call.is_some(), self.operations.contains(operation));
         // A command whose effect depends on the state describes it here.
         let mut record = call.map_or_else(AuditRecord::default, |call| *call);
@@ -41,6 +44,7 @@ impl Directory {
                     retention,
                     partitioner,
                     recovered_from,
+                    pending: None,
                     deleted: None,
                 };
                 self.create_topic(

@@ -66,7 +66,7 @@ pub enum CommandKind {
         /// Set if the topic is recovered from the bucket (protocol T5).
         recovery: Option<Recovery>,
     },
-    /// Alters, deletes or restores a topic.
+    /// Alters, deletes, restores or purges a topic.
     Topic(TopicCommand),
     /// Changes, resets or deletes a consumer group.
     ConsumerGroup(GroupCommand),
@@ -338,9 +338,11 @@ fn decode_kind(raw: wire::directory_command::Kind) -> Result<CommandKind, Comman
                 retention: Retention::from(raw.settings),
             }
         }
-        Kind::AlterTopic(_) | Kind::DeleteTopic(_) | Kind::RestoreTopic(_) | Kind::AgeDeletedTopic(_) => {
-            CommandKind::Topic(TopicCommand::from_wire(raw)?)
-        }
+        Kind::AlterTopic(_)
+        | Kind::DeleteTopic(_)
+        | Kind::RestoreTopic(_)
+        | Kind::PurgeTopic(_)
+        | Kind::AdvanceGracePeriod(_) => CommandKind::Topic(TopicCommand::from_wire(raw)?),
         Kind::ConsumerGroup(raw) => CommandKind::ConsumerGroup(GroupCommand::from_wire(raw)?),
         Kind::Permits(raw) => CommandKind::IssuePermits {
             death: raw.death.map(Death::from_wire).transpose()?,

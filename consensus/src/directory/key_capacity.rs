@@ -8,7 +8,7 @@ use quorate_proto::limits::KEYS_MIN_FLOOR;
 use quorate_proto::refusal::Refusal;
 use quorate_proto::v1::Reason;
 
-use super::Directory;
+use super::{Directory, Partition};
 
 /// Counts the replicas per node. `holders` lists a node once per replica.
 pub fn replicas_per_node(holders: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, u64> {
@@ -19,8 +19,8 @@ pub fn replicas_per_node(holders: impl IntoIterator<Item = NodeId>) -> BTreeMap<
 
 impl Directory {
     /// Checks that every node can hold the given minimum of keys for each of its replicas of a topic. `holders` lists a
-    /// node once per replica, and the last argument returns a node's capacity. Other topics count too, including
-    /// deleted ones, because those can be restored.
+    /// node once per replica, and `max_keys` returns a node's capacity. The partitions of other topics count with
+    /// `keys_of`, including deleted ones, because those can be restored.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, with the number that would fit.
@@ -30,10 +30,11 @@ impl Directory {
         holders: impl IntoIterator<Item = NodeId>,
         min_keys: u32,
         max_keys: impl Fn(NodeId) -> u64,
+        keys_of: impl Fn(&Partition) -> u64,
     ) -> Result<(), Refusal> {
         let replicas = replicas_per_node(holders);
         let own = self.topic_by_name(name).map(|topic| topic.id);
-        let others = self.reserved_keys(own);
+        let others = self.reserved_keys(own, keys_of);
         let reserved = |node: &NodeId| others.get(node).copied().unwrap_or_default();
         let total = |node: &NodeId, count: u64| reserved(node) + count * u64::from(min_keys);
         let fits = replicas.iter().map(|(node, count)| max_keys(*node).saturating_sub(reserved(node)) / count).min();
@@ -55,8 +56,8 @@ impl Directory {
         );
         let fewer = if own.is_some() { "" } else { "create fewer partitions, " };
         let others = format!(
-            "{fewer}lower the key minimum of other topics (`topic alter --keys`; deleted topics count \
-             until they are purged, and can be restored to alter them), or add nodes"
+            "{fewer}lower the key minimum of other topics (`topic alter --keys`), purge deleted topics \
+             (`topic purge`), or add nodes"
         );
         let action = match fits.filter(|fits| *fits >= u64::from(KEYS_MIN_FLOOR)) {
             Some(fits) => format!("`--keys {fits}` fits; or {others}"),
@@ -66,12 +67,16 @@ impl Directory {
     }
 
     /// The number of keys that each node has guaranteed to hold, excluding one topic.
-    pub fn reserved_keys(&self, excluded: Option<TopicId>) -> BTreeMap<NodeId, u64> {
+    pub fn reserved_keys(
+        &self,
+        excluded: Option<TopicId>,
+        keys_of: impl Fn(&Partition) -> u64,
+    ) -> BTreeMap<NodeId, u64> {
         let mut reserved = BTreeMap::new();
         for partition in self.partitions.values().filter(|partition| Some(partition.topic) != excluded) {
-            let Some(topic) = self.topics.get(&partition.topic) else { continue };
+            let keys = keys_of(partition);
             for (_, node) in &partition.replicas {
-                *reserved.entry(*node).or_default() += u64::from(topic.retention.key_window_limits().min);
+                *reserved.entry(*node).or_default() += keys;
             }
         }
         reserved

@@ -41,6 +41,7 @@ use quorate_proto::ids::{
     ClusterId, DirectoryVersion, FeatureLevel, LogIndex, NodeId, OperationId, RaftGroupId, ReplicaId, TaskId, Term,
     TopicId,
 };
+use quorate_proto::refusal::Refusal;
 use quorate_proto::settings::ClusterSettings;
 use quorate_proto::time::LogTime;
 use quorate_proto::v1::Failover;
@@ -52,9 +53,9 @@ pub use groups::{
 };
 pub use key_capacity::replicas_per_node;
 pub use membership::{Task, MAX_TASKS};
-pub use model::{Deletion, Lease, Node, Partition, Placement, Route, Topic, REPLICATION_FACTOR};
+pub use model::{GracePeriod, Lease, Node, Partition, PendingSettings, Placement, Route, Topic, REPLICATION_FACTOR};
 use operations::RecentOperations;
-pub use operations::MAX_RECENT_OPERATIONS;
+pub use operations::{operation_id, MAX_RECENT_OPERATIONS};
 pub use outcome::{Applied, ApplyOutcome};
 pub use placement::place_partitions;
 pub use rebuild::PartitionEvidence;
@@ -62,6 +63,7 @@ pub use scaling::{RemovedNode, Scaling, ScalingCommand, ScalingTask};
 pub use schema::{CommandError, SCHEMA};
 pub use snapshot::SnapshotDecodeError;
 pub use topic_command::TopicCommand;
+pub use topics::describe_change;
 
 /// The number of failover records retained.
 pub const MAX_FAILOVER_RECORDS: usize = 5_000;
@@ -292,6 +294,14 @@ impl Directory {
     #[must_use]
     pub fn has_applied_operation(&self, operation: OperationId) -> bool {
         self.operations.contains(operation)
+    }
+
+    /// Checks that the operation's ID was not recently used for another request.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`.
+    pub fn check_operation(&self, operation: OperationId) -> Result<(), Refusal> {
+        self.operations.check(operation)
     }
 
     /// The partition's display name, `topic/partition`.

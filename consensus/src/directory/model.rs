@@ -58,23 +58,48 @@ pub struct Topic {
     pub groups: Vec<RaftGroupId>,
     /// Cluster time of its creation.
     pub created: LogTime,
-    /// The topic's retention.
+    /// The settings that its partitions enforce.
     pub retention: Retention,
+    /// Settings that keep less than `retention`, and replace it after their grace period (protocol W7).
+    pub pending: Option<PendingSettings>,
     /// How it maps keys to partitions.
     pub partitioner: Partitioner,
     /// Its origin ID, if its partitions start from manifests in the bucket (protocol T5).
     pub recovered_from: Option<TopicId>,
     /// Set while it is deleted and can be restored.
-    pub deleted: Option<Deletion>,
+    pub deleted: Option<GracePeriod>,
 }
 
-/// The state of a deleted topic during its grace period.
+impl Topic {
+    /// The settings that were last requested. They may not be enforced yet.
+    #[must_use]
+    pub fn requested_settings(&self) -> Retention {
+        self.pending.map_or(self.retention, |pending| pending.settings)
+    }
+
+    /// The grace period that is counting down. That of pending settings stops while the topic is deleted.
+    #[must_use]
+    pub fn grace_period(&self) -> Option<GracePeriod> {
+        self.deleted.or(self.pending.map(|pending| pending.grace_period))
+    }
+}
+
+/// A change of a topic's settings that can still be undone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Deletion {
-    /// Cluster time of the deletion.
+pub struct PendingSettings {
+    /// All settings after the change.
+    pub settings: Retention,
+    /// The time until they are enforced.
+    pub grace_period: GracePeriod,
+}
+
+/// The time in which a deletion, or a change that deletes data, can be undone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GracePeriod {
+    /// Cluster time of its start.
     pub at: LogTime,
-    /// The time left until the purge. The observer leader counts it down on its monotonic clock, so a wrong wall clock
-    /// cannot delete data (protocol W5).
+    /// The time left. The observer leader counts it down on its monotonic clock, so a wrong wall clock cannot delete
+    /// data (protocol W5).
     pub remaining: Duration,
 }
 

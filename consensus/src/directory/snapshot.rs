@@ -19,7 +19,7 @@ use super::command::{registration_from_wire, registration_to_wire};
 use super::model::Lease;
 use super::schema::{is_supported, SCHEMA};
 use super::topic_command::millis;
-use super::{AuditLog, ConsumerGroups, Deletion, Directory, Node, Partition, Scaling, Task, Topic};
+use super::{AuditLog, ConsumerGroups, Directory, GracePeriod, Node, Partition, PendingSettings, Scaling, Task, Topic};
 
 /// Why a snapshot cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,6 +61,9 @@ impl Directory {
             recovered_from: t.recovered_from.map(|id| id.to_bytes().to_vec().into()).unwrap_or_default(),
             deleted_at_us: t.deleted.map_or(0, |deleted| deleted.at.0),
             deleted_left_ms: t.deleted.map_or(0, |deleted| millis(deleted.remaining)),
+            pending_settings: t.pending.map(|pending| pending.settings.into()),
+            pending_since_us: t.pending.map_or(0, |pending| pending.grace_period.at.0),
+            pending_left_ms: t.pending.map_or(0, |pending| millis(pending.grace_period.remaining)),
         };
         let setting = |(key, value): (&str, &str)| wire::SetConfig { key: key.into(), value: Some(value.into()) };
         let state = wire::DirectoryState {
@@ -171,8 +174,14 @@ impl Directory {
 }
 
 fn topic_from_wire(raw: wire::TopicRecord) -> Result<Topic, SnapshotDecodeError> {
-    let deleted = Deletion { at: LogTime(raw.deleted_at_us), remaining: Duration::from_millis(raw.deleted_left_ms) };
+    let grace_period = |at, left| GracePeriod { at: LogTime(at), remaining: Duration::from_millis(left) };
+    let deleted = grace_period(raw.deleted_at_us, raw.deleted_left_ms);
+    let pending = raw.pending_settings.map(|settings| PendingSettings {
+        settings: Some(settings).into(),
+        grace_period: grace_period(raw.pending_since_us, raw.pending_left_ms),
+    });
     Ok(Topic {
+        pending,
         partitioner: raw.partitioner(),
         recovered_from: TopicId::from_slice(&raw.recovered_from),
         id: TopicId::from_slice(&raw.topic_id).ok_or_else(|| invalid_record("topic id"))?,

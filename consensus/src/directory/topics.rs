@@ -7,16 +7,20 @@
 //! ```
 //! The partitions of a deleted topic still have leaders, and their lost replicas are repaired. A restored topic is
 //! therefore served immediately and is fully replicated.
+//!
+//! A setting that keeps less has a grace period too, unless its caller has confirmed a plan (protocol W7).
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use quorate_proto::control::Retention;
+use quorate_proto::control::{Retention, RetentionChange};
 use quorate_proto::ids::{NodeId, OperationId, RaftGroupId, ReplicaId, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 
 use super::outcome::ApplyResult;
-use super::{Applied, Deletion, Directory, Topic, TopicCommand, MAX_PURGED_REPLICAS};
+use super::{Applied, Directory, GracePeriod, PendingSettings, Topic, TopicCommand, MAX_PURGED_REPLICAS};
+use crate::rule::Rule;
 
 /// The number of purged topics retained. If one is evicted during an outage of the object store, its objects stay.
 const MAX_PURGED_TOPICS: usize = 4_096;
@@ -81,13 +85,31 @@ impl Directory {
         };
         let name = topic.name.clone();
         match (command, topic.deleted) {
-            (TopicCommand::Alter { change, .. }, None) => {
-                let before = topic.retention;
-                topic.retention = change.apply_to(before);
-                *effect = describe_change(before, topic.retention);
+            (TopicCommand::Alter { change, grace_period, .. }, None) => {
+                let before = topic.requested_settings();
+                alter(topic, change, GracePeriod { at, remaining: grace_period });
+                *effect = describe_change(before, topic.requested_settings());
+                if let Some(pending) = topic.pending {
+                    let hours = pending.grace_period.remaining.as_secs().div_ceil(3600);
+                    *effect += &format!("; the stricter settings are enforced in {hours} h, unless they are undone");
+                }
+            }
+            (TopicCommand::Alter { .. }, Some(_)) => {
+                let action = "see `quorate topic list --deleted`";
+                return Err(Refusal::new(
+                    Reason::UnknownTopic,
+                    "the topic was deleted",
+                    format!("topic {name}"),
+                    action,
+                ));
+            }
+            (TopicCommand::Purge { .. }, Some(_)) => self.purge(at, id),
+            (TopicCommand::Purge { .. }, None) => {
+                let action = "delete it first";
+                return Err(Refusal::new(Reason::PlanStale, "the topic was restored", format!("topic {name}"), action));
             }
             (TopicCommand::Delete { grace_period, .. }, None) if !grace_period.is_zero() => {
-                topic.deleted = Some(Deletion { at, remaining: grace_period });
+                topic.deleted = Some(GracePeriod { at, remaining: grace_period });
                 self.topic_ids.remove(&name);
                 self.consumer_groups.on_topic_deleted(id);
                 *effect += &format!(" Its ID is {id}.");
@@ -102,13 +124,8 @@ impl Directory {
                 self.topic_ids.insert(name.clone(), id);
                 *effect = format!("the topic with ID {id} is served again");
             }
-            (TopicCommand::AdvanceGracePeriod { elapsed: by, .. }, Some(deleted)) => {
-                let left = deleted.remaining.saturating_sub(by);
-                topic.deleted = Some(Deletion { remaining: left, ..deleted });
-                if left.is_zero() {
-                    self.purge(at, id);
-                }
-                return Ok(Applied::TopicChanged);
+            (TopicCommand::AdvanceGracePeriod { started, elapsed, .. }, _) => {
+                return Ok(self.advance_grace_period(at, id, started, elapsed));
             }
             // A concurrent command has already deleted or restored the topic.
             _ => return Ok(Applied::Unchanged),
@@ -116,6 +133,23 @@ impl Directory {
         self.operations.insert(operation);
         self.bump_topology();
         Ok(Applied::TopicChanged)
+    }
+
+    fn advance_grace_period(&mut self, at: LogTime, id: TopicId, started: LogTime, elapsed: Duration) -> Applied {
+        let Some(topic) = self.topics.get_mut(&id) else { return Applied::Unchanged };
+        let period = topic.deleted.as_mut().or(topic.pending.as_mut().map(|pending| &mut pending.grace_period));
+        let Some(period) = period.filter(|period| period.at == started) else { return Applied::Unchanged };
+        period.remaining = period.remaining.saturating_sub(elapsed);
+        if !period.remaining.is_zero() {
+            return Applied::TopicChanged;
+        }
+        if topic.deleted.is_some() {
+            self.purge(at, id);
+        } else if let Some(pending) = topic.pending.take() {
+            topic.retention = pending.settings;
+            self.bump_topology();
+        }
+        Applied::TopicChanged
     }
 
     /// Removes the topic permanently. The next assignments tell its nodes to delete the data.
@@ -141,8 +175,23 @@ impl Directory {
     }
 }
 
-/// The effect of `topic alter`, for the audit record: the limits for records, and each other setting that changed.
-fn describe_change(before: Retention, after: Retention) -> String {
+/// Enforces at once whatever keeps more, and the rest after the grace period. Without a grace period, only the settings
+/// that the change names are enforced at once, so it never confirms an earlier change of other settings.
+fn alter(topic: &mut Topic, change: RetentionChange, new_period: GracePeriod) {
+    let before = topic.requested_settings();
+    let settings = change.apply_to(before);
+    let is_confirmed = new_period.remaining.is_zero() || !Rule::RetentionGracePeriod.is_enforced();
+    let protected = if is_confirmed { change.apply_to(topic.retention) } else { topic.retention };
+    let restarts = !is_confirmed && settings.keeps_less_than(before);
+    let grace_period = topic.pending.filter(|_| !restarts).map_or(new_period, |pending| pending.grace_period);
+    topic.retention = settings.keeping_all_of(protected);
+    topic.pending = (topic.retention != settings).then_some(PendingSettings { settings, grace_period });
+}
+
+/// The effect of `topic alter`, for its plan and its audit record: the limits for records, and each other setting that
+/// changes.
+#[must_use]
+pub fn describe_change(before: Retention, after: Retention) -> String {
     let others = |kept: Retention| {
         [
             ("retain until consumed", kept.until_consumed.to_string()),

@@ -64,10 +64,14 @@ fn retention(topic: &TopicDescription) -> String {
     let age = settings.retention_age.map(|age| format::age(Some(age)));
     let size = settings.retention_bytes.map(|bytes| format::bytes(bytes as f64));
     let limits: Vec<String> = age.into_iter().chain(size).collect();
-    match (limits.is_empty(), settings.retain_until_consumed) {
+    let text = match (limits.is_empty(), settings.retain_until_consumed) {
         (true, _) => "forever".to_owned(),
         (false, false) => limits.join(" or "),
         (false, true) => limits.join(" or ") + ", if consumed",
+    };
+    match topic.enforced_settings {
+        Some(_) => format!("{text} (a change is pending for {})", format::age(Some(topic.grace_period))),
+        None => text,
     }
 }
 

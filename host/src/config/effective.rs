@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_proto::settings::{ClusterSettings, CLUSTER_SOURCE, LOG_FILTER};
+use quorate_proto::settings::{ClusterSettings, CLUSTER_SOURCE, LOG_FILTER, OBJECT_STORE_ID};
 use quorate_proto::v1::{ConfigValue, DescribeConfigResponse};
 
 use super::Setting;
@@ -59,7 +59,18 @@ impl EffectiveConfig {
             };
             ConfigValue { key: own.key.clone(), value, source }
         };
-        DescribeConfigResponse { values: self.own.iter().map(describe).collect() }
+        let mut values: Vec<_> = self.own.iter().map(describe).collect();
+        // Only the cluster has this key.
+        if let Some(id) = applied.text(OBJECT_STORE_ID) {
+            let at = values.partition_point(|value| value.key.as_str() < OBJECT_STORE_ID);
+            let id = ConfigValue {
+                key: OBJECT_STORE_ID.to_owned(),
+                value: Some(id.to_owned()),
+                source: CLUSTER_SOURCE.to_owned(),
+            };
+            values.insert(at, id);
+        }
+        DescribeConfigResponse { values }
     }
 }
 

@@ -19,9 +19,10 @@ pub(super) const HEADER: &str = "quorate-forwarded-for";
 const DATA_NODE: &str = "self";
 
 /// What a data node may call for a client. Users, ACLs and the cluster's administration are deliberately absent.
-const FOR_CLIENTS: [&str; 9] = [
+const FOR_CLIENTS: [&str; 10] = [
     "/quorate.v1.Admin/CreateTopic",
     "/quorate.v1.Admin/AlterTopic",
+    "/quorate.v1.Admin/PlanTopicChange",
     "/quorate.v1.Admin/DeleteTopic",
     "/quorate.v1.Directory/DescribeTopic",
     "/quorate.v1.Groups/ListGroups",

@@ -14,19 +14,12 @@ type Mechanism = (pbkdf2::Algorithm, hmac::Algorithm);
 const SHA_256: Mechanism = (pbkdf2::PBKDF2_HMAC_SHA256, hmac::HMAC_SHA256);
 const SHA_512: Mechanism = (pbkdf2::PBKDF2_HMAC_SHA512, hmac::HMAC_SHA512);
 
-/// Derives the verifiers of a password, with new random salts. It takes tens of milliseconds, so call it on a blocking
-/// thread.
-///
-/// # Panics
-/// If the operating system provides no randomness.
+/// Derives the verifiers of a password. The salt must be unique to this user and this change of its password. It takes
+/// tens of milliseconds, so call it on a blocking thread.
 #[must_use]
-pub fn derive_verifiers(password: &str) -> PasswordVerifiers {
-    let with_new_salt = |mechanism| {
-        let mut salt = vec![0; SALT_LEN];
-        aws_lc_rs::rand::fill(&mut salt).expect("the operating system provides randomness");
-        derive(mechanism, password, salt.into(), ITERATIONS)
-    };
-    PasswordVerifiers { sha256: with_new_salt(SHA_256), sha512: with_new_salt(SHA_512) }
+pub fn derive_verifiers(password: &str, salt: [u8; SALT_LEN]) -> PasswordVerifiers {
+    let verifier = |mechanism| derive(mechanism, password, Bytes::copy_from_slice(&salt), ITERATIONS);
+    PasswordVerifiers { sha256: verifier(SHA_256), sha512: verifier(SHA_512) }
 }
 
 /// Checks a password against its SCRAM-SHA-256 verifier. Without one it fails, but takes as long.

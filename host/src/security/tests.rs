@@ -67,7 +67,7 @@ impl Server {
         let mut server = Self { security: Security::new(true, jwt).unwrap(), policy: AccessPolicy::default() };
         server.change(&PolicyChange::CreateUser {
             user: "alice".parse().unwrap(),
-            verifiers: derive_verifiers(PASSWORD),
+            verifiers: derive_verifiers(PASSWORD, [1; 32]),
         });
         server.change(&PolicyChange::Grant(consume_orders("alice")));
         server
@@ -172,7 +172,7 @@ async fn a_revocation_or_a_new_password_ends_open_streams() {
     server.change(&PolicyChange::Grant(consume_orders("bob")));
     assert!(is_open(&mut by_certificate) && is_open(&mut by_password));
 
-    let verifiers = derive_verifiers("another password");
+    let verifiers = derive_verifiers("another password", [2; 32]);
     server.change(&PolicyChange::SetPassword { user: "alice".parse().unwrap(), verifiers, replaces: None });
     assert_eq!(end_of(by_password).await, Reason::Unauthenticated);
     assert_eq!(server.caller("/t/WhoAmI", &with_password, &header).await, Err(Reason::Unauthenticated));

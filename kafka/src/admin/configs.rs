@@ -242,14 +242,22 @@ async fn alter(
     validate_only: bool,
 ) -> Result<(), KafkaError> {
     let (topic, settings) = (topic_name(call, resource_type, name)?, settings?);
-    if validate_only || settings == TopicSettings::default() {
+    if settings == TopicSettings::default() {
         return call.topic(Right::Manage, name).map(drop);
     }
-    let request = &v1::AlterTopicRequest { topic, settings: Some(settings), operation_id: operation_id() };
+    // Kafka has no plans, so a setting that keeps less is enforced after a grace period (protocol W7).
+    let request =
+        &v1::AlterTopicRequest { topic, settings: Some(settings), operation_id: operation_id(), plan: String::new() };
     let altered = call.cluster().call_observers(|channel| async move {
-        response(AdminClient::new(channel).alter_topic(call.forward(request.clone())).await)
+        let mut admin = AdminClient::new(channel);
+        let request = call.forward(request.clone());
+        if validate_only {
+            response(admin.plan_topic_change(request).await).map(drop)
+        } else {
+            response(admin.alter_topic(request).await).map(drop)
+        }
     });
-    altered.await.map(drop).map_err(KafkaError::of_topic)
+    altered.await.map_err(KafkaError::of_topic)
 }
 
 fn topic_name(call: &Call, resource_type: i8, name: &str) -> Result<String, KafkaError> {

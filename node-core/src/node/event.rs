@@ -18,7 +18,7 @@ use crate::node::effect::KeyLookupId;
 use crate::node::offsets::OffsetsRequest;
 use crate::node::retention::segments::SegmentSurvey;
 use crate::node::shards::ShardSummary;
-use crate::node::tiering::JobResult;
+use crate::node::tiering::{Finding, JobResult};
 use crate::partition::{KeyBlock, KeyIndexResults};
 
 /// A request to append a verified record batch. It gets exactly one answer, which carries `ticket`.
@@ -236,6 +236,13 @@ pub enum NodeEvent {
         id: JobId,
         /// Its outcome.
         result: Box<JobResult>,
+    },
+    /// A read or a verification has examined a group's objects (T8).
+    ObjectsExamined {
+        /// The group.
+        group: RaftGroupId,
+        /// The result.
+        finding: Finding,
     },
     /// A group's stored records are damaged (B6). Its replica is quarantined.
     StorageDamaged {

@@ -11,6 +11,7 @@
 //! A recovery leaves a gap after the last object that it has copied (T5). So every gap is below the local start, and
 //! none is inside a segment or a page.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use quorate_consensus::rule::Rule;
@@ -18,8 +19,12 @@ use quorate_proto::groups::OffsetSet;
 use quorate_proto::ids::Offset;
 use quorate_proto::internal::tiering_entry::Change;
 use quorate_proto::internal::{Extent, RemoteLogState};
+use quorate_proto::v1::OffsetRange;
 
 use super::LogBounds;
+
+/// Beyond this number, the ranges of damaged offsets are merged into one.
+const DAMAGED_RANGES_MAX: usize = 64;
 
 /// The uploaded objects of one partition. Only log entries change it. It is cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -36,6 +41,12 @@ impl RemoteLog {
     #[must_use]
     pub fn gaps(&self) -> OffsetSet {
         OffsetSet::from_wire(&self.0.gaps)
+    }
+
+    /// The offsets of the objects that were found missing or corrupt, and have not been verified since (T8).
+    #[must_use]
+    pub fn damaged(&self) -> OffsetSet {
+        OffsetSet::from_wire(&self.0.damaged)
     }
 
     /// The end of the gap that holds `offset`, or else `offset`.
@@ -109,6 +120,8 @@ impl RemoteLog {
                     self.edit().extents.splice(..1, page.segments);
                 }
             }
+            Change::Damaged(range) => self.edit_damaged(|damaged| damaged.insert_range(offsets(range))),
+            Change::Intact(range) => self.edit_damaged(|damaged| damaged.remove_range(offsets(range))),
             Change::Recover(manifest) => {
                 let mut gaps = OffsetSet::from_wire(&manifest.gaps);
                 gaps.insert_range(Offset(manifest.end)..log.high);
@@ -135,6 +148,22 @@ impl RemoteLog {
         if expired > 0 {
             self.edit().extents.drain(..expired);
         }
+        if !self.0.damaged.is_empty() {
+            let start = self.extents().first().map_or(u64::MAX, |first| first.base);
+            self.edit_damaged(|damaged| damaged.remove_range(Offset::ZERO..Offset(start)));
+        }
+    }
+
+    fn edit_damaged(&mut self, change: impl FnOnce(&mut OffsetSet)) {
+        let mut damaged = self.damaged();
+        change(&mut damaged);
+        let mut ranges = damaged.to_wire();
+        if ranges.len() > DAMAGED_RANGES_MAX {
+            ranges = vec![OffsetRange { start: ranges[0].start, end: ranges[ranges.len() - 1].end }];
+        }
+        if ranges != self.0.damaged {
+            self.edit().damaged = ranges;
+        }
     }
 
     fn edit(&mut self) -> &mut RemoteLogState {
@@ -147,6 +176,10 @@ impl RemoteLog {
     pub(super) fn to_wire(&self) -> Option<RemoteLogState> {
         (self.version() > 0).then(|| RemoteLogState::clone(&self.0))
     }
+}
+
+fn offsets(range: OffsetRange) -> Range<Offset> {
+    Offset(range.start)..Offset(range.end)
 }
 
 impl From<RemoteLogState> for RemoteLog {

@@ -18,6 +18,7 @@ mod candidate;
 mod handoff;
 mod health;
 mod repair;
+mod usage;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +37,7 @@ pub(crate) use handoff::serving_leader;
 pub use handoff::{automatic_handoff, plan_handoff};
 pub use health::{assess, reported_leader, Cause, DecisionInputs, Leader, LeaderHealth};
 pub use repair::{check_removable, loss_reason, next_step, place_replacement, ChangeStep, LossReason};
+pub use usage::{reserved_keys, reserves_keys, stored_bytes};
 pub use view::{ClusterView, NodeView, ReceivedReport, DISCONNECT_GRACE};
 
 use quorate_consensus::directory::Partition;

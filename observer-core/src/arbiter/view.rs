@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use quorate_consensus::directory::{Directory, Partition};
 use quorate_consensus::timing::Timing;
-use quorate_proto::control::{DiskSpace, FlushedPosition, Heartbeat, LastHeard, ObserverInfo, ReplicaReport};
+use quorate_proto::control::{
+    DiskSpace, FlushedPosition, Heartbeat, LastHeard, ObjectStoreId, ObserverInfo, ReplicaReport,
+};
 use quorate_proto::ids::{Incarnation, NodeId, RaftGroupId, ReplicaId, Term, Ticket};
 use quorate_proto::time::BootTime;
 
@@ -70,6 +72,10 @@ pub struct NodeView {
     pub degraded_peers: Vec<NodeId>,
     /// Its limit on client connections, if it has been reached recently.
     pub connection_limit_reached: Option<u64>,
+    /// The object store that it has reached (T7).
+    pub object_store: ObjectStoreId,
+    /// It refuses publishes once fewer bytes than this are free (B5).
+    pub min_free_bytes: u64,
     /// The peer address of a second process that claimed this node's ID, and when it last did.
     pub duplicate_process: Option<(String, BootTime)>,
     /// Its replicas.
@@ -234,6 +240,8 @@ impl ClusterView {
         view.draining = heartbeat.draining;
         view.disk_space = heartbeat.disk_space;
         view.free_bytes = heartbeat.free_bytes;
+        view.min_free_bytes = heartbeat.min_free_bytes;
+        view.object_store = heartbeat.object_store;
         (view.max_keys, view.reserved_keys_stored) = (heartbeat.key_capacity, heartbeat.guaranteed_keys_stored);
         view.incoming_snapshots = heartbeat.incoming_snapshots;
         (view.degraded_peers, view.connection_limit_reached) =

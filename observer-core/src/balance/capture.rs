@@ -7,7 +7,7 @@ use quorate_proto::control::ChangePhase;
 use quorate_proto::ids::{NodeId, RaftGroupId, TopicId};
 
 use super::{Layout, Node, Partition, Role};
-use crate::arbiter::DecisionInputs;
+use crate::arbiter::{reserved_keys, stored_bytes, DecisionInputs};
 
 /// The nodes that may get replicas and leaders: healthy, with good links, and neither drained nor leaving.
 #[must_use]
@@ -45,6 +45,11 @@ impl Layout {
                 (false, false) => Role::Passive,
             },
             free_keys: inputs.view.node(*id).map(|view| view.max_keys).filter(|max| *max > 0).unwrap_or(u64::MAX),
+            free_bytes: inputs
+                .view
+                .node(*id)
+                .filter(|view| view.free_bytes > 0)
+                .map_or(u64::MAX, |view| view.free_bytes.saturating_sub(view.min_free_bytes)),
         };
         let mut nodes: Vec<Node> = directory.nodes().iter().map(node).collect();
         let ids: Vec<NodeId> = directory.nodes().keys().copied().collect();
@@ -58,8 +63,7 @@ impl Layout {
                 index(change.filter(|change| change.remove == *replica).map_or(*node, |change| change.node))
             });
             let members: Vec<usize> = members.collect();
-            let retention = directory.topic(partition.topic).map(|topic| topic.retention).unwrap_or_default();
-            let keys = u64::from(retention.key_window_limits().min);
+            let keys = reserved_keys(inputs, partition);
             members.iter().for_each(|node| nodes[*node].free_keys = nodes[*node].free_keys.saturating_sub(keys));
             let (handoff, leader) = (handoff_target(group), directory.leader_of(group).map(|(node, _)| node));
             partitions.push(Partition {
@@ -69,6 +73,7 @@ impl Layout {
                 nodes: members,
                 pin: partition.pinned_node.and_then(index),
                 keys,
+                bytes: stored_bytes(inputs, partition),
                 too_small: (0..ids.len()).filter(|node| lacks_space(group, ids[*node])).collect(),
                 idle: partition.change.is_none() && handoff.is_none() && leader.is_some(),
             });

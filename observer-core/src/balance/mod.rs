@@ -59,6 +59,8 @@ struct Node {
     role: Role,
     /// The idempotency keys that it can still guarantee (protocol I7).
     free_keys: u64,
+    /// The bytes that it can store before it refuses publishes (protocol B5).
+    free_bytes: u64,
 }
 
 /// Nodes and topics are named by their index in the layout.
@@ -72,6 +74,8 @@ struct Partition {
     pin: Option<usize>,
     /// The idempotency keys that each replica guarantees.
     keys: u64,
+    /// The size of each replica.
+    bytes: u64,
     /// Nodes whose disk was too small for it.
     too_small: Vec<usize>,
     /// No change or handoff is in progress or planned, and it has a leader.
@@ -121,6 +125,8 @@ impl Layout {
         partition.nodes.push(to);
         self.nodes[to].free_keys -= partition.keys;
         self.nodes[from].free_keys = self.nodes[from].free_keys.saturating_add(partition.keys);
+        self.nodes[to].free_bytes -= partition.bytes;
+        self.nodes[from].free_bytes = self.nodes[from].free_bytes.saturating_add(partition.bytes);
         self.replicas.apply(step, partition.topic);
         Some(self.planned(step))
     }
@@ -196,7 +202,8 @@ impl Layout {
             let mut others = partition.nodes.iter().filter(|node| **node != from);
             let shares_domain = others.any(|node| self.nodes[*node].fault_domain == target.fault_domain);
             let pinned = partition.pin == Some(from) && self.nodes[from].role != Role::Leaving;
-            !shares_domain && !pinned && partition.keys <= target.free_keys && !partition.too_small.contains(&to)
+            let fits = partition.keys <= target.free_keys && partition.bytes <= target.free_bytes;
+            !shares_domain && !pinned && fits && !partition.too_small.contains(&to)
         };
         let candidates = self.replicas.held_by(from).filter(|index| may_move(&self.partitions[*index]));
         candidates.max_by_key(|index| {

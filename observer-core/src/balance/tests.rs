@@ -11,6 +11,7 @@ fn nodes(domains: &str) -> Vec<Node> {
         fault_domain: domain.to_string(),
         role: Role::Active,
         free_keys: u64::MAX / 2,
+        free_bytes: u64::MAX / 2,
     };
     domains.chars().enumerate().map(node).collect()
 }
@@ -18,7 +19,17 @@ fn nodes(domains: &str) -> Vec<Node> {
 /// The first node leads.
 fn partition(number: usize, topic: usize, nodes: [usize; 3]) -> Partition {
     let (group, leader) = (RaftGroupId(number as u64), Some(nodes[0]));
-    Partition { group, topic, nodes: nodes.to_vec(), leader, pin: None, keys: 1, too_small: Vec::new(), idle: true }
+    Partition {
+        group,
+        topic,
+        nodes: nodes.to_vec(),
+        leader,
+        pin: None,
+        keys: 1,
+        bytes: 100,
+        too_small: Vec::new(),
+        idle: true,
+    }
 }
 
 /// Two topics of six partitions on the first three nodes, all led by the first.
@@ -112,4 +123,15 @@ fn random_layouts_end_even_within_each_fault_domain() {
             assert!(!same_domain || layout.replicas.count(one).abs_diff(layout.replicas.count(other)) <= 1);
         }
     }
+}
+
+#[test]
+fn a_removal_is_refused_unless_all_replicas_together_fit_on_the_remaining_disks() {
+    let moves = |free_bytes| {
+        let mut nodes = nodes("abcd");
+        nodes[0].role = Role::Leaving;
+        nodes[3].free_bytes = free_bytes;
+        Layout::new(nodes, piled()).preview().map(|preview| preview.moves).map_err(|refusal| refusal.reason)
+    };
+    assert_eq!([moves(1_200), moves(1_199)], [Ok(12), Err(Reason::RefusedUnsafe)]);
 }

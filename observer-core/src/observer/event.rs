@@ -22,6 +22,17 @@ pub struct Caller {
     pub address: String,
 }
 
+/// Whether a change of a topic's settings may delete data without a grace period (protocol W7).
+#[derive(Clone, Debug)]
+pub enum Confirmation {
+    /// It may not.
+    None,
+    /// It may, if this is the token of its plan.
+    Plan(String),
+    /// It may, because the topic had never stored a record when the call arrived.
+    UnusedTopic,
+}
+
 /// An administrative request. It is answered when its command is applied.
 #[derive(Clone, Debug)]
 pub enum AdminRequest {
@@ -55,6 +66,8 @@ pub enum AdminRequest {
         name: String,
         /// The settings to change.
         change: RetentionChange,
+        /// Whether it skips the grace period.
+        confirmation: Confirmation,
         /// Identifies the call across retries.
         operation: OperationId,
     },
@@ -66,6 +79,15 @@ pub enum AdminRequest {
         plan: String,
         /// Identifies the call across retries.
         operation: OperationId,
+    },
+    /// Permanently removes a deleted topic according to a plan.
+    PurgeTopic {
+        /// `namespace/name`.
+        name: String,
+        /// Selects the topic if several deleted ones have this name.
+        id: Option<TopicId>,
+        /// The plan's token.
+        plan: String,
     },
     /// Restores a deleted topic.
     RestoreTopic {

@@ -48,7 +48,7 @@ pub use self::core::ObserverCore;
 pub use admin::accept_time::TimePlan;
 pub use admin::break_glass::BreakGlassPlan;
 pub use admin::rebuild::RebuildPlan;
-pub use admin::topics::DeletionPlan;
+pub use admin::topics::TopicPlan;
 pub use effect::{GroupEvent, GroupEventKind, ObserverEffect, RemovalCause};
 pub use event::ObserverEvent;
 

@@ -33,6 +33,11 @@ impl Remark {
         ))
     }
 
+    pub(crate) fn wrong_object_store(what: &str) -> Self {
+        let text = format!("tiered storage: {what}, so as a leader it neither uploads nor reads objects");
+        Self::with_runbook(text, Runbook::ObjectStoreUnavailable)
+    }
+
     pub(crate) fn connection_limit(name: &str, limit: u64) -> Self {
         let text = format!(
             "{name} has reached its limit of {limit} client connections (half of its limit on open file descriptors) \

@@ -40,6 +40,7 @@ pub fn topic(core: &ObserverCore, name: &str, now: BootTime) -> Option<v1::Topic
 
 fn describe_topic(core: &ObserverCore, topic: &Topic, now: BootTime) -> v1::TopicDescription {
     let directory = core.directory();
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let partitions = topic.groups.iter().filter_map(|group| directory.partition(*group));
     v1::TopicDescription {
         directory_version: directory.version().get(),
@@ -48,10 +49,12 @@ fn describe_topic(core: &ObserverCore, topic: &Topic, now: BootTime) -> v1::Topi
         partitions: u32::try_from(topic.groups.len()).unwrap_or(u32::MAX),
         created_at_us: topic.created.0,
         partition: partitions.map(|p| describe_partition(core, topic, p, now)).collect(),
-        settings: Some(topic.retention.with_defaults().into()),
+        settings: Some(topic.requested_settings().with_defaults().into()),
+        enforced_settings: topic.pending.map(|_| topic.retention.with_defaults().into()),
+        grace_period_ms: topic.pending.map_or(0, |pending| millis(pending.grace_period.remaining)),
         partitioner: topic.partitioner.into(),
         deleted_at_us: topic.deleted.map_or(0, |deleted| deleted.at.0),
-        restorable_ms: topic.deleted.map_or(0, |d| u64::try_from(d.remaining.as_millis()).unwrap_or(u64::MAX)),
+        restorable_ms: topic.deleted.map_or(0, |deleted| millis(deleted.remaining)),
     }
 }
 

@@ -384,6 +384,22 @@ impl Admin for DirectoryService {
         self.alter(&access, request).await.map(Response::new).map_err(status)
     }
 
+    async fn plan_topic_change(
+        &self,
+        call: Call<v1::AlterTopicRequest>,
+    ) -> Result<Response<v1::TopicChangePlan>, Status> {
+        let (access, request) = split(call)?;
+        self.plan_change(&access, &request).await.map(Response::new).map_err(status)
+    }
+
+    async fn purge_topic(
+        &self,
+        call: Call<v1::PurgeTopicRequest>,
+    ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
+        let (access, request) = split(call)?;
+        self.purge(&access, request).await.map(Response::new).map_err(status)
+    }
+
     async fn delete_topic(
         &self,
         call: Call<v1::DeleteTopicRequest>,

@@ -15,6 +15,7 @@ pub fn requirement(path: &str) -> Option<Requirement> {
         ("quorate.v1.Directory", "ListAudit") => Cluster(Admin),
 
         ("quorate.v1.Admin", "CreateTopic" | "AlterTopic" | "DeleteTopic" | "RestoreTopic") => Authenticated,
+        ("quorate.v1.Admin", "PlanTopicChange" | "PurgeTopic") => Authenticated,
         ("quorate.v1.Admin", "Handoff" | "UnpinLeader" | "DrainNode") => Cluster(Operate),
         ("quorate.v1.Admin", "ReplaceReplica" | "Rebalance" | "CancelTask") => Cluster(Operate),
         ("quorate.v1.Admin", "RemoveNodes" | "SetConfig") => Cluster(Admin),

@@ -24,13 +24,18 @@ impl DirectoryService {
         let operation = parse_operation_id("the cluster", operation_id)?;
         let mut response = v1::ScalingResponse::default();
         // The preview of a retry would be refused, because the task is already running.
-        let is_retry = self.core.query(move |core, _, _| core.directory().has_applied_operation(operation)).await?;
+        let request = |planned_moves| AdminRequest::Idempotent {
+            operation,
+            request: Box::new(AdminRequest::Scale { remove: remove.clone(), planned_moves }),
+        };
+        let principal = access.principal().to_string();
+        let unplanned = request(0);
+        let is_retry = self.core.query(move |core, _, _| core.knows_operation(&principal, &unplanned)).await?;
         if !is_retry || !execute {
             Preview { nodes: response.nodes, moves: response.moves } = self.preview(remove.clone()).await?;
         }
         if execute {
-            let request = Box::new(AdminRequest::Scale { remove, planned_moves: response.moves });
-            self.core.admin(access, AdminRequest::Idempotent { operation, request }).await?;
+            self.core.admin(access, request(response.moves)).await?;
             response.task = self.core.query(|core, _, _| tasks::newest_scaling(core)).await?;
         }
         Ok(response)

@@ -6,6 +6,7 @@
 
 mod disk_space;
 mod members;
+mod object_store;
 mod observers;
 mod overload;
 mod retention;
@@ -22,6 +23,7 @@ use crate::time::{BootTime, LogTime};
 
 pub use disk_space::DiskSpace;
 pub use members::{Assignment, Assignments, ChangePhase, ChangeReport, MembershipChange, PeerInfo};
+pub use object_store::ObjectStoreId;
 pub use observers::{LastHeard, LogIntegrity, ObserverIncarnation, ObserverInfo, RejoinInfo};
 pub use overload::OverloadLevel;
 pub use retention::{KeyWindowLimits, Retention, RetentionChange};
@@ -196,6 +198,8 @@ pub struct ReplicaReport {
     pub low_watermark: Offset,
     /// The number of offsets between the watermarks that are in gaps (protocol R3).
     pub gap_offsets: u64,
+    /// The estimated size of the replica's segments, in bytes.
+    pub stored_bytes: u64,
     /// Log time of the oldest record; zero = none or unknown.
     pub oldest_record_time: LogTime,
     /// How far back its key window reaches (I7).
@@ -265,6 +269,10 @@ pub struct Heartbeat {
     pub degraded_peers: Vec<NodeId>,
     /// The limit on client connections, if it has been reached recently.
     pub connection_limit_reached: Option<u64>,
+    /// The object store that the node has reached (T7).
+    pub object_store: ObjectStoreId,
+    /// The node refuses publishes once fewer bytes than this are free (B5).
+    pub min_free_bytes: u64,
 }
 
 /// A request to grant or renew one lease.

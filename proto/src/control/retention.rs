@@ -131,6 +131,28 @@ impl Retention {
         KeyWindowLimits::with_min(self.keys.unwrap_or(KEYS_MIN as u32))
     }
 
+    /// These settings, loosened until they keep every record, key and trace event that `other` keeps. The local limits
+    /// stay, because they delete only copies.
+    #[must_use]
+    pub fn keeping_all_of(self, other: Self) -> Self {
+        let has_fewer_keys = self.key_window_limits().min < other.key_window_limits().min;
+        let has_less_history = self.trace_history_bytes() < other.trace_history_bytes();
+        Self {
+            age: self.age.zip(other.age).map(|(own, other)| own.max(other)),
+            bytes: self.bytes.zip(other.bytes).map(|(own, other)| own.max(other)),
+            keys: if has_fewer_keys { other.keys } else { self.keys },
+            until_consumed: self.until_consumed || other.until_consumed,
+            trace_bytes: if has_less_history { other.trace_bytes } else { self.trace_bytes },
+            ..self
+        }
+    }
+
+    /// Whether these settings may delete something that `other` keeps.
+    #[must_use]
+    pub fn keeps_less_than(self, other: Self) -> bool {
+        self.keeping_all_of(other) != self
+    }
+
     /// Whether records are never deleted.
     #[must_use]
     pub fn is_unlimited(&self) -> bool {

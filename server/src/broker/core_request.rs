@@ -3,6 +3,7 @@
 use quorate_host::event_loop::MailboxSender;
 use quorate_node_core::node::effect::{KeyReport, ProducerReport};
 use quorate_node_core::node::event::{Publish, Resolve};
+use quorate_node_core::node::tiering::Finding;
 use quorate_node_core::node::{OffsetsReport, OffsetsRequest};
 use quorate_proto::entry::KeyToResolve;
 use quorate_proto::ids::{Offset, ProducerId, RaftGroupId, Term};
@@ -61,6 +62,13 @@ pub enum CoreRequest {
         /// Receives the response.
         reply: Reply<Box<OffsetsReport>>,
     },
+    /// Record what was found out about a partition's objects. There is no answer.
+    ObjectsExamined {
+        /// The partition.
+        group: RaftGroupId,
+        /// The result.
+        finding: Finding,
+    },
     /// Make the outcome of an idempotency key final.
     Resolve {
         /// The key and the request's origin.
@@ -78,9 +86,10 @@ impl CoreRequest {
             Self::Publish { publish, .. } => publish.group,
             Self::Offsets { request, .. } => request.group,
             Self::Resolve { resolve, .. } => resolve.group,
-            Self::ReadLatest { group, .. } | Self::Outcome { group, .. } | Self::DescribeProducer { group, .. } => {
-                *group
-            }
+            Self::ObjectsExamined { group, .. }
+            | Self::ReadLatest { group, .. }
+            | Self::Outcome { group, .. }
+            | Self::DescribeProducer { group, .. } => *group,
         }
     }
 }

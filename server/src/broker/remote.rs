@@ -2,13 +2,15 @@
 
 use quorate_bucket::BucketError;
 use quorate_consensus::runbook::Runbook;
+use quorate_node_core::node::tiering::Finding;
 use quorate_node_core::partition::RemoteLog;
 use quorate_proto::ids::Offset;
+use quorate_proto::internal::Extent;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 
 use super::refusals::store_unavailable;
-use super::Broker;
+use super::{Broker, CoreRequest};
 use crate::object_store::raise_damage_alarm;
 use crate::read::catch_up::{BatchRead, ReadLimit};
 use crate::read::partition_view::PartitionView;
@@ -29,7 +31,7 @@ impl Broker {
             Some(limit) => remote.read(partition, &log, offset, limit.requested.min(limit.reserved)).await,
             None => remote.read_one(partition, &log, offset).await,
         };
-        read.map_err(|error| self.remote_read_failed(view, &log, &error))
+        read.map_err(|error| self.remote_read_failed(view, &log, &error, |extent| extent.end > offset.get()))
     }
 
     /// Completes a lookup by time. `local` is the result from the segments, which stands if they have an older record.
@@ -44,11 +46,26 @@ impl Broker {
             return Ok(local);
         }
         let found = self.backend.remote.offset_at(&view.assignment, &log, time).await;
-        Ok(found.map_err(|error| self.remote_read_failed(view, &log, &error))?.unwrap_or(local))
+        let has_time = |extent: &Extent| extent.last_time_us >= time.0;
+        Ok(found.map_err(|error| self.remote_read_failed(view, &log, &error, has_time))?.unwrap_or(local))
     }
 
-    /// `log` is the remote log with which the read began.
-    fn remote_read_failed(&self, view: &PartitionView, log: &RemoteLog, error: &BucketError) -> Refusal {
+    /// Tells the leader what a read or a verification has found, unless its log already says so (protocol T8).
+    pub(crate) fn report_finding(&self, view: &PartitionView, finding: Finding) {
+        if finding.is_new(&view.remote()) {
+            // Each finding follows a request to the store, and those are bounded.
+            self.backend.core.send(CoreRequest::ObjectsExamined { group: view.assignment.group, finding });
+        }
+    }
+
+    /// `log` is the remote log with which the read began. The read needed the first extent that `is_reached` accepts.
+    fn remote_read_failed(
+        &self,
+        view: &PartitionView,
+        log: &RemoteLog,
+        error: &BucketError,
+        is_reached: impl Fn(&Extent) -> bool,
+    ) -> Refusal {
         if let Err(refusal) = self.check_serving(view) {
             return refusal;
         }
@@ -57,6 +74,9 @@ impl Broker {
             return store_unavailable(view, error);
         }
         raise_damage_alarm(&view.subject(), error);
+        if let Some(extent) = log.extents().iter().find(|extent| is_reached(extent)) {
+            self.report_finding(view, Finding::Damaged(extent.offsets()));
+        }
         let action = format!("an operator must restore the object; see {}", Runbook::ObjectDamaged);
         Refusal::new(Reason::Corrupt, error.to_string(), view.subject(), action)
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_bucket::{BucketError, PartitionFolder};
+use quorate_node_core::node::tiering::Finding;
 use quorate_proto::ids::Offset;
 use quorate_proto::internal::Extent;
 use quorate_proto::status::status;
@@ -59,8 +60,13 @@ impl RemoteVerification {
             for segment in &segments[segments.partition_point(|segment| segment.end <= offset)..] {
                 // The digest chain continues across a gap.
                 let is_next = self.view.remote().skip_gap(Offset(offset)) == Offset(segment.base);
-                if let Err(error) = self.verify(segment, is_next.then_some(&digest)).await {
-                    self.on_failure(segment, &error)?;
+                match self.verify(segment, is_next.then_some(&digest)).await {
+                    Ok(()) => {
+                        // Damage that was recorded for a range of objects includes the gaps between them.
+                        let end = self.view.remote().skip_gap(Offset(segment.end));
+                        self.broker.report_finding(&self.view, Finding::Intact(Offset(segment.base)..end));
+                    }
+                    Err(error) => self.on_failure(segment, &error)?,
                 }
                 (offset, digest) = (segment.end, segment.digest.clone());
                 self.report_progress(segment.bytes, started).await?;
@@ -101,7 +107,8 @@ impl RemoteVerification {
                 Err(error) => return Err(status(store_unavailable(&self.view, &error))),
             };
             if Instant::now() >= deadline {
-                let message = format!("{what}; a recovery needs it, so hand the leader off to write a new one");
+                let message = format!("{what}; a recovery needs it, so the leader now writes a new one");
+                self.broker.report_finding(&self.view, Finding::BadManifest);
                 self.next.faults.push(ReplicaFault { from_offset: end, to_offset: end, message });
                 return Ok(());
             }
@@ -117,6 +124,7 @@ impl RemoteVerification {
         }
         if extent.end > self.view.view().low_watermark.get() {
             raise_damage_alarm(&self.view.subject(), error);
+            self.broker.report_finding(&self.view, Finding::Damaged(extent.offsets()));
             self.next.faults.push(ReplicaFault {
                 from_offset: extent.base,
                 to_offset: extent.end,

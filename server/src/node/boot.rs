@@ -123,7 +123,8 @@ pub(super) fn boot(
     let client_limits = config.client_limits();
     let board = StatusBoard::new(shard_count);
     let process = ProcessDuties {
-        observers: ObserverSessions::new(client_connections),
+        observers: ObserverSessions::new(client_connections, store.clone()),
+        store: store.clone(),
         read_throttle: read_throttle(config, clock.as_ref(), &catch_up, &transport, uploads),
         purger: TopicPurger::start(&store, config.limits().tiering.sweep_interval),
         settings: LiveSettings::new(config.clone(), effective.clone(), client_limits.clone()),

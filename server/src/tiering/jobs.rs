@@ -65,13 +65,17 @@ impl JobRunner {
         job: TieringJob,
         finish: impl FnOnce(JobResult) + Send + 'static,
     ) {
-        let (folder, runtime) = match self.store.partition(&view.assignment) {
-            Ok(found) => found,
+        let runtime = match self.store.runtime() {
+            Ok(runtime) => runtime,
             Err(error) => return finish(Err(self.report(&view, id, error.into()))),
         };
         let runner = Arc::clone(self);
         runtime.spawn(async move {
-            let result = runner.run(&view, &folder, id, job).await;
+            runner.store.wait_until_identified().await;
+            let result = match runner.store.partition(&view.assignment) {
+                Ok((folder, _)) => runner.run(&view, &folder, id, job).await,
+                Err(error) => Err(error.into()),
+            };
             finish(result.map_err(|failure| runner.report(&view, id, failure)));
         });
     }

@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_bucket::{Bucket, BucketError};
+use quorate_bucket::BucketError;
 use quorate_consensus::directory::Directory;
 use quorate_proto::ids::TopicId;
+use quorate_proto::settings::OBJECT_STORE_ID;
 use tokio::sync::watch;
 use tokio::time::{sleep_until, Instant};
 
@@ -26,8 +27,8 @@ impl TopicPurger {
     #[must_use]
     pub fn start(store: &ObjectStore, interval: Duration) -> Self {
         let (sender, directories) = watch::channel(Bytes::new());
-        if let Ok((bucket, runtime)) = store.cluster() {
-            runtime.spawn(run(bucket.clone(), directories, interval));
+        if let Ok(runtime) = store.runtime() {
+            runtime.spawn(run(store.clone(), directories, interval));
         }
         Self(sender)
     }
@@ -39,20 +40,22 @@ impl TopicPurger {
     }
 }
 
-async fn run(bucket: Bucket, mut directories: watch::Receiver<Bytes>, interval: Duration) {
+async fn run(store: ObjectStore, mut directories: watch::Receiver<Bytes>, interval: Duration) {
     let (mut purged, mut due) = (BTreeSet::new(), Instant::now());
     loop {
         tokio::select! {
             changed = directories.changed() => {
                 let Ok(()) = changed else { return };
                 let encoded = directories.borrow_and_update().clone();
-                let newest = Directory::decode(&encoded).iter().flat_map(Directory::purged_topics).collect();
+                // A cluster that has never used the store has no objects.
+                let directory = Directory::decode(&encoded).ok().filter(|d| d.settings().text(OBJECT_STORE_ID).is_some());
+                let newest = directory.iter().flat_map(Directory::purged_topics).collect();
                 if purged != newest {
                     (purged, due) = (newest, Instant::now());
                 }
             }
             () = sleep_until(due), if !purged.is_empty() => {
-                let result = delete_topics(&bucket, &purged).await;
+                let result = delete_topics(&store, &purged).await;
                 due = Instant::now() + if result == Ok(0) { interval } else { RETRY_DELAY.min(interval) };
                 if let Err(error) = result {
                     tracing::warn!(%error, "cannot delete the objects of purged topics; retrying");
@@ -63,7 +66,9 @@ async fn run(bucket: Bucket, mut directories: watch::Receiver<Bytes>, interval: 
 }
 
 /// Returns the number of objects that it deleted.
-async fn delete_topics(bucket: &Bucket, purged: &BTreeSet<TopicId>) -> Result<usize, BucketError> {
+async fn delete_topics(store: &ObjectStore, purged: &BTreeSet<TopicId>) -> Result<usize, BucketError> {
+    store.wait_until_identified().await;
+    let (bucket, _) = store.cluster()?;
     let mut deleted = 0;
     for folder in bucket.folders().await? {
         if let Some(topic) = TopicId::from_hex(&folder).filter(|topic| purged.contains(topic)) {

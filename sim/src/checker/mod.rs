@@ -77,6 +77,8 @@ pub struct Checkers {
     pub digests: digests::Digests,
     /// Directory hashes of the observers.
     pub directory: directory_agreement::Directories,
+    /// Admin calls and their answers.
+    pub admin_calls: observers::admin_calls::Calls,
     /// The audit log's chains.
     pub audit: observers::audit_log::AuditChains,
     /// Access policies of the observers and of the nodes.

@@ -163,6 +163,7 @@ impl World {
     fn check_directory(&mut self, id: NodeId) {
         self.check_rebuilt_directory(id);
         let now = self.now;
+        let retention = self.retention();
         let Self { observers, checkers, coverage, .. } = self;
         let observer = observers.get_mut(&id).expect("observers are fixed");
         let Some(process) = &observer.process else { return };
@@ -175,6 +176,7 @@ impl World {
         let denials = directory.audit().chain(quorate_proto::v1::AuditChain::Denials).last_id();
         coverage.add("directories with audited refusals", u64::from(denials > 0));
         result = result.and(crate::checker::observers::placement::check(now, directory));
+        result = result.and(crate::checker::observers::grace_period::check(now, directory, retention));
         result = result.and(checkers.access.applied(now, directory.access_policy()));
         for partition in directory.partitions().values() {
             for permit in partition.open_permits.iter().chain(&partition.newest_permit) {
@@ -230,6 +232,11 @@ impl World {
     /// Sends an admin call to every observer. Only the leader executes it. The network may duplicate and delay it.
     pub(crate) fn send_admin_request(&mut self, request: &AdminRequest) {
         let operation = OperationId(u128::from(self.fresh_id()) << 64);
+        self.send_admin_request_as(operation, request);
+    }
+
+    /// Like [`Self::send_admin_request`], with this operation ID.
+    pub(crate) fn send_admin_request_as(&mut self, operation: OperationId, request: &AdminRequest) {
         for id in OBSERVERS {
             let mut arrivals = self.net.datagram(&mut self.rng, self.now, Host::Client, host(id), 0);
             if arrivals.is_empty() {
@@ -238,6 +245,7 @@ impl World {
             }
             for at in arrivals {
                 let ticket = Ticket(self.fresh_id());
+                self.checkers.admin_calls.sent(ticket, operation, format!("{request:?}"));
                 let request = AdminRequest::Idempotent { operation, request: Box::new(request.clone()) };
                 let event = Box::new(ObserverEvent::Admin { ticket, caller: operator(), request });
                 self.at(at, Event::ToObserver(id, self.observers[&id].incarnation, event));
@@ -338,6 +346,10 @@ impl World {
             }
             ObserverEffect::AdminAnswer { result: Err(refusal), .. } if refusal.message.contains("last admin") => {
                 self.coverage.count("last admins kept");
+            }
+            ObserverEffect::AdminAnswer { ticket, result: Ok(_) } => {
+                let result = self.checkers.admin_calls.succeeded(self.now, ticket);
+                self.check(result);
             }
             ObserverEffect::AdminAnswer { .. } | ObserverEffect::Restored { .. } => {}
             ObserverEffect::SaveSnapshot { index, term, data } => {

@@ -121,7 +121,9 @@ fn show(reports: &[Report], key: Option<&str>, output: &Output) -> Result<(), Cl
     let all: Vec<(&NodeDescription, &ConfigValue)> = keys.into_iter().flat_map(of_key).collect();
     let silent: Vec<_> =
         reports.iter().filter_map(|report| Some((&report.node, report.values.as_ref().err()?))).collect();
-    if let Some(key) = key.filter(|_| all.is_empty() && silent.is_empty()) {
+    if let Some(key) =
+        key.filter(|key| settings::keys().all(|known| known != *key) && all.is_empty() && silent.is_empty())
+    {
         return Err(CliError::usage(format!("no process has the key `{key}`; see docs/reference/configuration.md")));
     }
     if output.json {

@@ -1,6 +1,6 @@
 //! The preview of a `topic alter` that deletes records, idempotency keys or trace history.
 //!
-//! The plan token guards against mistakes, not against an attacker: it is a hash that this client computes.
+//! The observers issue and check the plan token. This file only counts what the change would delete.
 
 use std::time::Duration;
 
@@ -8,11 +8,10 @@ use futures::future::join_all;
 use quorate_client::admin::{PartitionDescription, TopicDescription};
 use quorate_client::{Client, LogTime, Offset, StartAt};
 use quorate_proto::control::{Retention, RetentionChange};
-use quorate_proto::hash::payload_hash;
 use quorate_proto::limits::KEY_WINDOW;
 use serde_json::json;
 
-use crate::support::error::{print_stderr, CliError};
+use crate::support::error::print_stderr;
 use crate::support::options::GlobalArgs;
 use crate::support::output::{plural, Output};
 
@@ -49,15 +48,15 @@ pub struct Loss {
 
 impl<'a> Change<'a> {
     pub fn new(topic: &'a TopicDescription, requested: RetentionChange) -> Self {
-        let before = topic.settings.retention;
+        let before = topic.enforced_settings.as_ref().unwrap_or(&topic.settings).retention;
         let now = topic.partitions.iter().map(|partition| partition.as_of.0).max().unwrap_or_default();
         Self { topic, requested, before, after: requested.apply_to(before), now }
     }
 
-    /// `None` if the change deletes nothing, or if it is invalid and the observers will refuse it.
+    /// `None` if the change deletes nothing.
     pub async fn loss(&self, client: &Client, global: &GlobalArgs) -> Option<Loss> {
         let keeps_less = !self.new_starts().is_empty() || self.keeps_fewer_keys() || self.keeps_less_history();
-        if self.after.validate().is_err() || !keeps_less {
+        if !keeps_less {
             return None;
         }
         let limit = global.time_left().map_or(COUNT_TIMEOUT, |left| left.min(COUNT_TIMEOUT));
@@ -135,27 +134,9 @@ impl<'a> Change<'a> {
         Loss { stored, records, keys, history: self.keeps_less_history(), unanswered: 1 }
     }
 
-    fn token(&self, minutes_ago: i64) -> String {
-        let minute = self.now / MINUTE_MICROS - minutes_ago;
-        let basis = format!("{:?} {:?} {minute}", self.before, self.after);
-        let hash = payload_hash(Some(&self.topic.id.to_bytes()), basis.as_bytes()).0;
-        format!("{:04X}-{:02X}", hash & 0xFFFF, (hash >> 16) & 0xFF)
-    }
-
-    /// Accepts only a token that a recent preview of the same change of the same topic printed.
-    pub fn check_token(&self, token: &str) -> Result<(), CliError> {
-        if (0..=PLAN_MINUTES).any(|minutes_ago| self.token(minutes_ago).eq_ignore_ascii_case(token)) {
-            return Ok(());
-        }
-        Err(CliError::plan_stale(format!(
-            "PLAN_STALE: plan {token} is for another change or older than {PLAN_MINUTES} min; {} was not changed; run \
-             the command without --plan for a new preview",
-            self.topic.name
-        )))
-    }
-
-    pub fn preview(&self, loss: &Loss, output: &Output) {
-        let (name, token, effect) = (&self.topic.name, self.token(0), self.effect(loss));
+    pub fn preview(&self, loss: &Loss, token: &str, output: &Output) {
+        let name = &self.topic.name;
+        let effect = self.effect(loss);
         if output.json {
             output.json(&json!({
                 "schema": "quorate.topic_alter.v1",
@@ -244,18 +225,6 @@ mod tests {
     fn topic(id: u128, minute: i64) -> TopicDescription {
         let partitions = vec![filled!(PartitionDescription { as_of: LogTime(minute * MINUTE_MICROS) })];
         filled!(TopicDescription { id: TopicId(id), partitions })
-    }
-
-    #[test]
-    fn a_token_is_valid_for_one_change_of_one_topic_for_ten_minutes() {
-        let days =
-            |days: u64| RetentionChange { age: Some(Some(Duration::from_secs(days * 86_400))), ..Default::default() };
-        let token = Change::new(&topic(1, 100), days(7)).token(0);
-        let accepted = |topic, change| Change::new(&topic, change).check_token(&token).is_ok();
-        assert!(accepted(topic(1, 110), days(7)));
-        assert!(!accepted(topic(1, 111), days(7)));
-        assert!(!accepted(topic(1, 100), days(1)));
-        assert!(!accepted(topic(2, 100), days(7)));
     }
 
     #[test]

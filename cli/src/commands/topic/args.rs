@@ -86,6 +86,23 @@ Examples:
         #[arg(long)]
         plan: Option<String>,
     },
+    /// Permanently remove a deleted topic now, which frees its disk space and key capacity
+    #[command(after_help = "\
+Without --plan, this only previews the effect and prints a plan token.
+
+Examples:
+  quorate topic purge payments
+  quorate topic purge payments --plan 7F3A-92")]
+    Purge {
+        /// Name: [namespace/]name
+        topic: String,
+        /// Topic ID from `topic list --deleted`, if several deleted topics had this name
+        #[arg(long)]
+        id: Option<String>,
+        /// Execute the plan with this token
+        #[arg(long)]
+        plan: Option<String>,
+    },
     /// Restore a deleted topic with all its records
     #[command(after_help = "Example:\n  quorate topic restore payments")]
     Restore {

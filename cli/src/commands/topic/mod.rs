@@ -1,4 +1,4 @@
-//! `quorate topic`: creates, lists, describes, alters, deletes, restores and recovers topics.
+//! `quorate topic`: creates, lists, describes, alters, deletes, restores, purges and recovers topics.
 
 mod alter;
 pub mod args;
@@ -29,11 +29,6 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
     }
     let client = client(global).await?;
     let admin = admin_of(&client, global);
-    if let TopicCommand::Create { retention, .. } | TopicCommand::Alter { retention, .. } = &command {
-        if retention.tiered == Some(true) {
-            tiering::object_store_url(&admin).await?;
-        }
-    }
     match command {
         TopicCommand::Create { topic, partitions, partitioner, if_not_exists, retention } => {
             let keep = retention_change(retention).apply_to(Retention::default());
@@ -68,15 +63,21 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
             }
         }
         TopicCommand::Alter { topic, retention, plan } => {
-            let before = admin.describe_topic(&topic).await?;
-            let change = Change::new(&before, retention_change(retention));
-            if let Some(token) = plan {
-                change.check_token(&token)?;
-            } else if let Some(loss) = change.loss(&client, global).await {
-                change.preview(&loss, output);
-                return Ok(Exit::Error.into());
-            }
-            let topic_after = admin.alter_topic(&topic, retention_change(retention).into()).await?;
+            let change = retention_change(retention);
+            let token = match plan {
+                Some(token) => token,
+                None => {
+                    let token = admin.plan_topic_change(&topic, change.into()).await?.token;
+                    let before = admin.describe_topic(&topic).await?;
+                    let change = Change::new(&before, change);
+                    if let Some(loss) = change.loss(&client, global).await {
+                        change.preview(&loss, &token, output);
+                        return Ok(Exit::Error.into());
+                    }
+                    token
+                }
+            };
+            let topic_after = admin.alter_topic_now(&topic, change.into(), &token).await?;
             print_result(
                 output,
                 &topic_after,
@@ -101,13 +102,9 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
             admin.delete_topic(&topic, &token).await?;
             deleted(output, &topic, None);
         }
+        TopicCommand::Purge { topic, id, plan } => purge(&admin, &topic, parse_id(id)?, plan, output).await?,
         TopicCommand::Restore { topic, id } => {
-            let id = id.map(|text| {
-                let unreadable =
-                    || CliError::usage(format!("`{text}` is not a valid topic ID: see `topic list --deleted`"));
-                TopicId::from_hex(&text).ok_or_else(unreadable)
-            });
-            let back = match id.transpose()? {
+            let back = match parse_id(id)? {
                 Some(id) => admin.restore_topic_with_id(&topic, id).await?,
                 None => admin.restore_topic(&topic).await?,
             };
@@ -119,6 +116,44 @@ pub async fn run(command: TopicCommand, global: &GlobalArgs, output: &Output) ->
         }
     }
     Ok(Exit::Ok.into())
+}
+
+fn parse_id(id: Option<String>) -> Result<Option<TopicId>, CliError> {
+    let unreadable =
+        |text: &str| CliError::usage(format!("`{text}` is not a valid topic ID: see `topic list --deleted`"));
+    id.map(|text| TopicId::from_hex(&text).ok_or_else(|| unreadable(&text))).transpose()
+}
+
+async fn purge(
+    admin: &Admin,
+    topic: &str,
+    id: Option<TopicId>,
+    token: Option<String>,
+    output: &Output,
+) -> Result<(), CliError> {
+    let plan = match &token {
+        Some(token) => admin.purge_topic(topic, id, token).await.map(|()| DeletionPlan::default())?,
+        None => admin.plan_topic_purge(topic, id).await?,
+    };
+    let done = token.is_some();
+    if output.json {
+        output.json(
+            &json!({ "schema": "quorate.topic_purge.v1", "done": done, "plan": plan.token, "effect": plan.effect }),
+        );
+    } else if done {
+        output.line(&format!("Purged {topic}; see `quorate audit show`."));
+    } else {
+        let id = id.map(|id| format!(" --id {id}")).unwrap_or_default();
+        print_plan(output, topic, &plan, &format!("purge {topic}{id}"));
+    }
+    Ok(())
+}
+
+fn print_plan(output: &Output, topic: &str, plan: &DeletionPlan, command: &str) {
+    output.line(&format!("{topic}: nothing was changed. The plan would do the following:"));
+    plan.effect.iter().for_each(|line| output.item(line));
+    output.line(&format!("plan {}, valid 10 min. To execute it:", plan.token));
+    output.line(&format!("  quorate topic {command} --plan {}", plan.token));
 }
 
 fn retention_change(args: RetentionArgs) -> RetentionChange {
@@ -175,6 +210,15 @@ fn print_settings(output: &Output, topic: &TopicDescription) {
     if retention.until_consumed && retention.is_unlimited() {
         output.line("--retain-until-consumed is set, but has no effect without an age or size limit");
     }
+    if let Some(enforced) = &topic.enforced_settings {
+        let hours = topic.grace_period.as_secs().div_ceil(3_600);
+        output
+            .line(&format!("A change that deletes data is pending. For up to {hours} h, these settings still apply:"));
+        output.item(&format!("records are kept {}", enforced.retention));
+        output.item(&format!("at least {} idempotency keys per partition", enforced.keys_min));
+        output.item(&format!("trace history: {}", enforced.retention.describe_trace_history()));
+        output.line("To undo it, set them again. To apply it now, repeat it with `quorate topic alter`.");
+    }
 }
 
 fn print_result(output: &Output, topic: &TopicDescription, line: &str) {
@@ -200,10 +244,7 @@ fn deleted(output: &Output, topic: &str, plan: Option<DeletionPlan>) {
         output.line("It can be restored until it is purged (`quorate topic list --deleted`):");
         output.line(&format!("  quorate topic restore {topic}"));
     } else {
-        output.line(&format!("{topic}: nothing was changed. The plan would do the following:"));
-        plan.effect.iter().for_each(|line| output.item(line));
-        output.line(&format!("plan {}, valid 10 min. To execute it:", plan.token));
-        output.line(&format!("  quorate topic delete {topic} --plan {}", plan.token));
+        print_plan(output, topic, &plan, &format!("delete {topic}"));
     }
 }
 
@@ -260,6 +301,16 @@ fn summary(topic: &TopicDescription) -> Value {
         "local_retention_bytes": retention.local_bytes,
         "keys_min": retention.key_window_limits().min,
     });
+    if let Some(enforced) = &topic.enforced_settings {
+        value["grace_period_ms"] = (topic.grace_period.as_millis() as u64).into();
+        value["enforced"] = json!({
+            "retention_age_ms": enforced.retention_age.map(|age| age.as_millis() as u64),
+            "retention_bytes": enforced.retention_bytes,
+            "retain_until_consumed": enforced.retain_until_consumed,
+            "trace_history_bytes": enforced.trace_history_bytes,
+            "keys_min": enforced.keys_min,
+        });
+    }
     if let Some(at) = topic.deleted_at {
         value["deleted_at_us"] = at.0.into();
         value["restorable_ms"] = (topic.restorable_for.as_millis() as u64).into();

@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::{assert_fails, create, feed, numbers, run};
-use crate::common::until;
+use quorate_client::admin::TopicOptions;
+
+use super::{assert_fails, create, feed, numbers, run, shared};
+use crate::common::{runtime, until};
 
 #[test]
 fn a_retention_change_that_deletes_records_needs_a_plan() {
@@ -23,6 +25,36 @@ fn a_retention_change_that_deletes_records_needs_a_plan() {
     assert_fails(&run(&suggested.replace("60s", "61s")), 1, "PLAN_STALE");
     run(suggested).ok();
     assert_eq!(age(), 60_000);
+}
+
+#[test]
+fn a_change_without_a_plan_waits_unless_the_topic_is_unused() {
+    create("deferred", 1);
+    let limit = |bytes| {
+        runtime().block_on(async {
+            let admin = shared().client().await.expect("connects").admin();
+            admin.alter_topic("deferred", TopicOptions::new().retention_bytes(Some(bytes))).await.expect("alters")
+        })
+    };
+    assert_eq!(limit(9 << 20).enforced_settings, None);
+    feed("produce deferred", format!("{}\n", "x".repeat(10_000)).repeat(400)).ok();
+    let pending = limit(1 << 20);
+    assert_eq!(pending.settings.retention_bytes, Some(1 << 20));
+    assert_eq!(pending.enforced_settings.expect("a grace period").retention_bytes, Some(9 << 20));
+    assert!(run("topic describe deferred").ok().text().contains("For up to 72 h"));
+    assert_fails(&run("topic alter deferred --retention-bytes 1MiB"), 1, "--plan");
+    assert_eq!(limit(9 << 20).enforced_settings, None, "the old value undoes it");
+}
+
+#[test]
+fn a_purged_topic_cannot_be_restored() {
+    create("purged", 1);
+    assert_fails(&run("topic purge purged"), 1, "UNKNOWN_TOPIC");
+    for command in ["topic delete purged", "topic purge purged"] {
+        let text = run(command).ok().text();
+        run(text.lines().last().and_then(|line| line.trim().strip_prefix("quorate ")).expect("a command")).ok();
+    }
+    assert_fails(&run("topic restore purged"), 1, "UNKNOWN_TOPIC");
 }
 
 #[test]

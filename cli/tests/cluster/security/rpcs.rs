@@ -172,6 +172,8 @@ fn sample(method: &str, described: &TopicDescription, task: u64) -> (Bytes, Expe
         "Admin.AlterTopic" => {
             forbidden!(v1::AlterTopicRequest { topic, settings: Some(described.settings.retention.into()) })
         }
+        "Admin.PlanTopicChange" => forbidden!(v1::AlterTopicRequest { topic }),
+        "Admin.PurgeTopic" => forbidden!(v1::PurgeTopicRequest { topic }),
         "Admin.DeleteTopic" => forbidden!(v1::DeleteTopicRequest { topic }),
         "Admin.RestoreTopic" => forbidden!(v1::RestoreTopicRequest { topic }),
         "Admin.Handoff" => forbidden!(v1::HandoffRequest { topic, to_node: node }),
@@ -471,6 +473,44 @@ fn open_routes_follow_the_rights_and_a_consumer_creates_only_a_plain_dead_letter
         );
         let refused = own.create_topic(large).await.expect_err("too large");
         assert_eq!(refused.reason, Reason::Forbidden);
+        let refused = own.create_topic(TopicSpec::new("dlq/watchers")).await.expect_err("no such group");
+        assert_eq!(refused.reason, Reason::UnknownGroup);
+        let consume = ["consume", "watched", "--group", "watchers", "--until", "end"];
+        quorate(cluster, &consume).ok();
         own.create_topic(TopicSpec::new("dlq/watchers")).await.expect("creates");
+    });
+}
+
+#[test]
+fn an_operation_id_is_reused_only_for_the_same_password() {
+    let cluster = shared();
+    let user = User::new(cluster, "repeater");
+    runtime().block_on(async {
+        let admin = cluster.client().await.expect("connects").admin();
+        let rule = AclRule::new("repeater".parse().expect("valid"), Right::Admin, ResourcePattern::cluster());
+        let rules = [rule.expect("valid")];
+        admin.grant(&rules).await.expect("grants");
+        let create = async |password: &str| {
+            let request = v1::CreateUserRequest {
+                user: "repeated".to_owned(),
+                password: password.to_owned(),
+                operation_id: vec![7; 16].into(),
+            };
+            eventually("the observer leader answers", async || {
+                for address in cluster.observers() {
+                    let channel = user.security().channel(&address).expect("an address");
+                    let answer = v1::security_client::SecurityClient::new(channel).create_user(request.clone()).await;
+                    let answer = answer.map(drop).map_err(|status| refusal(&status).map(|refusal| refusal.reason));
+                    if matches!(answer, Ok(()) | Err(Some(Reason::InvalidArgument))) {
+                        return Some(answer);
+                    }
+                }
+                None
+            })
+            .await
+        };
+        assert_eq!([create("the first secret").await, create("the first secret").await], [Ok(()); 2]);
+        assert_eq!(create("another secret").await, Err(Some(Reason::InvalidArgument)));
+        admin.revoke(&rules).await.expect("revokes");
     });
 }

@@ -87,7 +87,16 @@ fn damage_is_a_typed_error_and_an_alarm(cluster: &Cluster, store: &Path) {
             (report.contains(&url(object)) && report.contains("object-damaged.md")).then_some(())
         });
     }
+    // A sweep does not read the records, so it cannot see this.
+    std::fs::write(object, flipped).expect("writable");
+    hand_off(cluster, follower(cluster));
+    wait_for(cluster, "the next leader knows the damage", |partition| {
+        partition["tiering"]["error"].as_str().is_some_and(|error| error.starts_with("an object within offsets 0..100"))
+    });
+    assert!(failure(cluster, "cluster health").1.to_string().contains("object-damaged.md"));
     std::fs::write(object, intact).expect("writable");
+    json(cluster, "verify ledger --remote");
+    wait_for(cluster, "the warning ends", |partition| partition["tiering"]["error"].is_null());
 }
 
 #[test]
@@ -118,7 +127,8 @@ fn a_lost_manifest_is_reported_and_a_sweep_restores_what_is_still_local() {
     });
 
     let truncated = files(store.path(), "/segments/").remove(0);
-    files(store.path(), "").iter().for_each(|path| std::fs::remove_file(path).expect("a file"));
+    // The leader may be replacing its manifest.
+    files(store.path(), "/0/").iter().for_each(|path| drop(std::fs::remove_file(path)));
     std::fs::write(truncated, "short").expect("writable");
     hand_off(&cluster, follower(&cluster));
     until("the sweep's alarm", || (total(&cluster, "quorate_object_store_damaged_total") > 0.0).then_some(()));
@@ -126,7 +136,7 @@ fn a_lost_manifest_is_reported_and_a_sweep_restores_what_is_still_local() {
 }
 
 #[test]
-fn a_leader_with_the_wrong_store_keeps_the_local_copies() {
+fn a_leader_with_a_copy_of_the_store_does_not_use_it_until_an_operator_says_so() {
     let (store, wrong) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
     let mut cluster =
         with_store(cluster(), store.path(), "object_store_sweep_interval_s = 3600\nsegment_bytes = 65536");
@@ -134,21 +144,39 @@ fn a_leader_with_the_wrong_store_keeps_the_local_copies() {
     publish(&cluster, 0..30);
     wait_for_upload(&cluster, 30, 10);
 
-    let config = cluster.files().config("node-2");
-    let text = std::fs::read_to_string(&config).expect("a configuration");
-    std::fs::write(config, text.replace(&url(store.path()), &url(wrong.path()))).expect("writable");
+    let copy = |from: &Path, to: &Path| {
+        let copied = std::process::Command::new("cp").arg("-r").arg(from.join(".")).arg(to).status();
+        assert!(copied.expect("cp runs").success());
+    };
+    let move_node = |cluster: &Cluster, node: &str| {
+        let config = cluster.files().config(node);
+        let text = std::fs::read_to_string(&config).expect("a configuration");
+        std::fs::write(config, text.replace(&url(store.path()), &url(wrong.path()))).expect("writable");
+    };
+    cluster.kill_all();
+    copy(store.path(), wrong.path());
+    let copied = files(wrong.path(), "/0/");
+    move_node(&cluster, "node-2");
     restart(&mut cluster);
     hand_off(&cluster, "node-2");
-    wait_for(&cluster, "the alarm", |partition| partition["tiering"]["error"].to_string().contains("is missing"));
-    for offsets in [30..60, 60..61] {
-        publish(&cluster, offsets.clone());
-        let uploaded = wait_for(&cluster, "the upload", |partition| partition["tiering"]["remote_end"] == offsets.end);
-        assert!(uploaded["tiering"]["local_start"].as_u64() <= Some(30), "{uploaded}");
-    }
+    publish(&cluster, 30..60);
+    let status = wait_for(&cluster, "the alarm", |partition| {
+        partition["tiering"]["error"].to_string().contains("another object store")
+            && partition["tiering"]["pending_bytes"].as_u64() > Some(29 * RECORD_BYTES as u64)
+    });
+    assert!(status["tiering"]["remote_end"] == 30 && files(wrong.path(), "/0/") == copied, "{status}");
+    let refusal = failure(&cluster, "topic create other --tiered").1.to_string();
+    assert!(refusal.contains("node-2 has another object store"), "{refusal}");
+    let health = failure(&cluster, "cluster health").1.to_string();
+    let id = health.split("`object_store_id` is ").nth(1).and_then(|rest| rest.split(')').next()).expect("the ID");
 
-    hand_off(&cluster, "node-1");
-    wait_for_upload(&cluster, 61, 40);
-    assert_reads(&cluster, "--from earliest", 0..61);
+    cluster.kill_all();
+    copy(store.path(), wrong.path());
+    ["node-1", "node-3"].into_iter().for_each(|node| move_node(&cluster, node));
+    restart(&mut cluster);
+    json(&cluster, &format!("config set object_store_id {id}"));
+    wait_for_upload(&cluster, 60, 40);
+    assert_reads(&cluster, "--from earliest", 0..60);
 }
 
 #[test]
@@ -157,7 +185,7 @@ fn a_secret_in_the_url_is_never_shown() {
     let log = std::fs::read_to_string(cluster.files().log("node-1")).expect("a log");
     let shown = json(&cluster, "config get object_store_url").to_string();
     assert!(shown.contains("(invalid)") && !(shown + &log).contains("hunter2"));
-    assert_eq!(failure(&cluster, "topic create ledger --tiered").0, 2);
+    assert_eq!(failure(&cluster, "topic create ledger --tiered").1["error"]["reason"], "REFUSED_UNSAFE");
 }
 
 #[test]

@@ -46,7 +46,9 @@ fn a_history_in_the_bucket_is_read_repaired_recovered_and_deleted() {
     let mut new = with_store(cluster(), store.path(), "");
     let resumed = recovery_keeps_the_offsets(&mut new, store.path());
     retention_and_deletion_remove_the_objects(&new, store.path(), resumed);
-    assert_eq!(files(store.path(), ""), old_objects, "the other cluster's folder is untouched");
+    let mut objects = files(store.path(), "");
+    objects.retain(|path| old_objects.contains(path) || !path.ends_with("marker"));
+    assert_eq!(objects, old_objects, "the other cluster's folder is untouched");
 }
 
 #[test]

@@ -44,4 +44,4 @@ pub use self::security::{AccessDecision, AclFilter, Caller, RoleDescription, Use
 pub use self::settings::ConfigValue;
 pub use self::tasks::{NodeShare, ScalingReport, TaskDescription, TaskList};
 pub use self::topic_spec::{TopicOptions, TopicSettings, TopicSpec};
-pub use self::topics::{DeletionPlan, TopicDescription, TopicList};
+pub use self::topics::{DeletionPlan, TopicChangePlan, TopicDescription, TopicList};

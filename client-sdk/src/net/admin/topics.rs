@@ -35,6 +35,10 @@ pub struct TopicDescription {
     pub partitioner: Option<Partitioner>,
     /// Its retention and storage.
     pub settings: TopicSettings,
+    /// During the grace period of a change: the settings that are still enforced instead of `settings`.
+    pub enforced_settings: Option<TopicSettings>,
+    /// The time left of that grace period. It counts down only while the observers run.
+    pub grace_period: Duration,
     /// When it was created.
     pub created_at: LogTime,
     /// When it was deleted.
@@ -47,6 +51,7 @@ pub struct TopicDescription {
 
 fields!(v1::TopicDescription => TopicDescription {
     name, id: topic_id, partition_count: partitions, partitions: partition, partitioner, settings,
+    enforced_settings, grace_period: grace_period_ms,
     created_at: created_at_us, deleted_at: deleted_at_us, restorable_for: restorable_ms, directory_version,
 });
 
@@ -55,6 +60,24 @@ impl FromWire<Option<v1::TopicSettings>> for TopicSettings {
         Retention::from(wire).into()
     }
 }
+
+impl FromWire<v1::TopicSettings> for TopicSettings {
+    fn from_wire(wire: v1::TopicSettings) -> Self {
+        from_wire(Some(wire))
+    }
+}
+
+/// What a change of a topic's settings would do without a grace period.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TopicChangePlan {
+    /// Pass it to [`Admin::alter_topic_now`] within 10 minutes.
+    pub token: String,
+    /// The effect, as lines of text for humans.
+    pub effect: Vec<String>,
+}
+
+fields!(v1::TopicChangePlan => TopicChangePlan { token: plan, effect });
 
 /// The topics that the caller may describe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,11 +91,11 @@ pub struct TopicList {
 
 fields!(v1::ListTopicsResponse => TopicList { topics, directory_version });
 
-/// What the deletion of a topic would do.
+/// What the deletion or the purge of a topic would do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeletionPlan {
-    /// Pass it to [`Admin::delete_topic`] within 10 minutes.
+    /// Pass it to [`Admin::delete_topic`] or [`Admin::purge_topic`] within 10 minutes.
     pub token: String,
     /// The effect, as lines of text for humans.
     pub effect: Vec<String>,
@@ -85,7 +108,7 @@ impl Admin {
     ///
     /// # Errors
     /// `ALREADY_EXISTS` if the name is taken; `INVALID_ARGUMENT` if a setting is out of range, or if the nodes lack the
-    /// capacity for that many idempotency keys.
+    /// capacity for that many idempotency keys; `REFUSED_UNSAFE` if it is tiered and the nodes share no object store.
     pub async fn create_topic(&self, spec: TopicSpec) -> Result<TopicDescription, Refusal> {
         self.create(spec, None).await
     }
@@ -106,14 +129,37 @@ impl Admin {
         self.observers().call(request, rpc!(AdminClient::create_topic)).await.map(from_wire)
     }
 
-    /// Changes a topic's settings, without a restart. Records outside the new limits are permanently deleted within
-    /// seconds.
+    /// Changes a topic's settings, without a restart. A setting that keeps fewer records, keys or trace events is
+    /// enforced only after a grace period, by default 72 h, unless the topic has never stored a record. Setting the old
+    /// value again cancels it. [`Self::alter_topic_now`] skips the grace period.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`; `INVALID_ARGUMENT` as for [`Self::create_topic`].
+    /// `UNKNOWN_TOPIC`; `INVALID_ARGUMENT` and `REFUSED_UNSAFE` as for [`Self::create_topic`].
     pub async fn alter_topic(&self, topic: &str, options: TopicOptions) -> Result<TopicDescription, Refusal> {
-        let settings = Some(options.0.into());
-        let request = v1::AlterTopicRequest { topic: full_name(topic)?, settings, operation_id: new_operation_id() };
+        self.observers().call(alter_request(topic, &options, "")?, rpc!(AdminClient::alter_topic)).await.map(from_wire)
+    }
+
+    /// Checks a change of a topic's settings, and returns the token for [`Self::alter_topic_now`]. It changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::alter_topic`].
+    pub async fn plan_topic_change(&self, topic: &str, options: TopicOptions) -> Result<TopicChangePlan, Refusal> {
+        let request = alter_request(topic, &options, "")?;
+        self.observers().call(request, rpc!(AdminClient::plan_topic_change)).await.map(from_wire)
+    }
+
+    /// Changes a topic's settings with the token of [`Self::plan_topic_change`]. Whatever exceeds the new settings is
+    /// permanently deleted within seconds.
+    ///
+    /// # Errors
+    /// As [`Self::alter_topic`]; `PLAN_STALE` if the plan is for another change or is more than 10 minutes old.
+    pub async fn alter_topic_now(
+        &self,
+        topic: &str,
+        options: TopicOptions,
+        token: &str,
+    ) -> Result<TopicDescription, Refusal> {
+        let request = alter_request(topic, &options, require_token(token, topic)?)?;
         self.observers().call(request, rpc!(AdminClient::alter_topic)).await.map(from_wire)
     }
 
@@ -135,6 +181,25 @@ impl Admin {
         let plan = require_token(token, topic)?.to_owned();
         let request = v1::DeleteTopicRequest { topic: full_name(topic)?, plan, operation_id: new_operation_id() };
         self.observers().call(request, rpc!(AdminClient::delete_topic)).await.map(drop)
+    }
+
+    /// Returns what the purge of a deleted topic would do, and the token that executes it. It changes nothing. `id`
+    /// selects one of several deleted topics that have the same name.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC` if no deleted topic matches; `INVALID_ARGUMENT` if several do.
+    pub async fn plan_topic_purge(&self, topic: &str, id: Option<TopicId>) -> Result<DeletionPlan, Refusal> {
+        self.observers().call(purge_request(topic, id, "")?, rpc!(AdminClient::purge_topic)).await.map(from_wire)
+    }
+
+    /// Permanently removes a deleted topic, with the token of [`Self::plan_topic_purge`]. That frees its disk space and
+    /// its key capacity.
+    ///
+    /// # Errors
+    /// As [`Self::plan_topic_purge`]; `PLAN_STALE` if the plan is for another deletion or is more than 10 minutes old.
+    pub async fn purge_topic(&self, topic: &str, id: Option<TopicId>, token: &str) -> Result<(), Refusal> {
+        let request = purge_request(topic, id, require_token(token, topic)?)?;
+        self.observers().call(request, rpc!(AdminClient::purge_topic)).await.map(drop)
     }
 
     /// Restores a deleted topic with its records, keys and positions.
@@ -178,6 +243,24 @@ impl Admin {
         let request = v1::DescribeTopicRequest { topic: full_name(topic)? };
         self.observers().call(request, rpc!(DirectoryClient::describe_topic)).await.map(from_wire)
     }
+}
+
+fn alter_request(topic: &str, options: &TopicOptions, plan: &str) -> Result<v1::AlterTopicRequest, Refusal> {
+    Ok(v1::AlterTopicRequest {
+        topic: full_name(topic)?,
+        settings: Some(options.0.into()),
+        plan: plan.to_owned(),
+        operation_id: new_operation_id(),
+    })
+}
+
+fn purge_request(topic: &str, id: Option<TopicId>, plan: &str) -> Result<v1::PurgeTopicRequest, Refusal> {
+    Ok(v1::PurgeTopicRequest {
+        topic: full_name(topic)?,
+        topic_id: id.map(|id| Bytes::copy_from_slice(&id.to_bytes())).unwrap_or_default(),
+        plan: plan.to_owned(),
+        operation_id: new_operation_id(),
+    })
 }
 
 /// Refuses an empty plan token. The observers would take the call for a dry run, and it would seem to have succeeded.

@@ -435,6 +435,20 @@ impl admin_server::Admin for Observer {
         Err(Status::unimplemented("no test asks for it"))
     }
 
+    async fn plan_topic_change(
+        &self,
+        _: Request<v1::AlterTopicRequest>,
+    ) -> Result<Response<v1::TopicChangePlan>, Status> {
+        Err(Status::unimplemented("no test asks for it"))
+    }
+
+    async fn purge_topic(
+        &self,
+        _: Request<v1::PurgeTopicRequest>,
+    ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
+        Err(Status::unimplemented("no test asks for it"))
+    }
+
     async fn delete_topic(
         &self,
         _: Request<v1::DeleteTopicRequest>,

@@ -51,7 +51,7 @@ fn key_minimums_are_limited_by_each_nodes_capacity() {
     fixture.cluster();
     let check = |fixture: &Fixture, name: &str, partitions: usize, min_keys: u32| {
         let holders = [1, 2, 3].map(NodeId).repeat(partitions);
-        fixture.0.check_key_capacity(name, holders, min_keys, |_| 200_000_000)
+        fixture.0.check_key_capacity(name, holders, min_keys, |_| 200_000_000, |_| 1_000_000)
     };
     assert_eq!(check(&fixture, "default/t", 200, 1_000_000), Ok(()));
     let refusal = check(&fixture, "default/t", 201, 1_000_000).expect_err("one too many");
@@ -67,8 +67,10 @@ fn key_minimums_are_limited_by_each_nodes_capacity() {
     assert_eq!(check(&fixture, "default/t", 150, 1_333_333), Ok(()), "the topic's own old minimum does not count");
     // The suggested number must fit on every node, not only on the fullest.
     let holders = [1, 2, 3].map(NodeId).into_iter().chain([9; 3].map(NodeId));
-    let refusal =
-        fixture.0.check_key_capacity("default/other", holders, 80_000_000, |_| 200_000_000).expect_err("far too many");
+    let refusal = fixture
+        .0
+        .check_key_capacity("default/other", holders, 80_000_000, |_| 200_000_000, |_| 1_000_000)
+        .expect_err("far too many");
     assert!(refusal.action.contains("--keys 50000000"), "{refusal}");
     let refusal = check(&fixture, "default/other", 6_000, 1_000_000).expect_err("far too many");
     assert!(refusal.action.contains("fewer partitions") && !refusal.action.contains("fits"), "{refusal}");
@@ -80,10 +82,10 @@ fn altered_settings_reach_the_assignments_and_are_audited() {
     assert!(fixture.0.assignments_for(NodeId(1)).replicas[0].retention.is_unlimited());
     let change = RetentionChange { age: Some(Some(24 * HOUR)), ..RetentionChange::default() };
     let before = fixture.0.topology_version();
-    fixture.apply_topic_command(TopicCommand::Alter { topic, change }).expect("altered");
+    fixture.apply_topic_command(TopicCommand::Alter { topic, change, grace_period: Duration::ZERO }).expect("altered");
     assert!(fixture.0.topology_version() > before, "nodes get new assignments");
     let change = RetentionChange { bytes: Some(Some(1 << 30)), ..RetentionChange::default() };
-    fixture.apply_topic_command(TopicCommand::Alter { topic, change }).expect("altered");
+    fixture.apply_topic_command(TopicCommand::Alter { topic, change, grace_period: Duration::ZERO }).expect("altered");
     let kept = fixture.0.assignments_for(NodeId(1)).replicas[0].retention;
     assert_eq!(kept, Retention { age: Some(24 * HOUR), bytes: Some(1 << 30), ..Retention::default() });
     let record = fixture.0.audit().records().last().expect("audited");
@@ -91,7 +93,7 @@ fn altered_settings_reach_the_assignments_and_are_audited() {
     assert!(record.effect.contains("1 GiB") && record.effect.contains("before: for 1 d"), "{}", record.effect);
 
     let change = RetentionChange { until_consumed: Some(true), trace_bytes: Some(0), ..RetentionChange::default() };
-    fixture.apply_topic_command(TopicCommand::Alter { topic, change }).expect("altered");
+    fixture.apply_topic_command(TopicCommand::Alter { topic, change, grace_period: Duration::ZERO }).expect("altered");
     let expected = Retention { until_consumed: true, trace_bytes: Some(0), ..kept };
     assert_eq!(fixture.0.assignments_for(NodeId(1)).replicas[0].retention, expected);
     let effect = &fixture.0.audit().records().last().expect("audited").effect;
@@ -127,11 +129,15 @@ fn a_deleted_topic_frees_its_name_keeps_its_replicas_and_is_restorable() {
 fn a_topic_is_purged_after_its_grace_period_and_its_replicas_retired() {
     let (mut fixture, topic) = with_topic();
     fixture.delete(topic);
-    fixture.apply_topic_command(TopicCommand::AdvanceGracePeriod { topic, elapsed: 71 * HOUR }).expect("aged");
+    fixture
+        .apply_topic_command(TopicCommand::AdvanceGracePeriod { topic, started: LogTime(5), elapsed: 71 * HOUR })
+        .expect("aged");
     assert_eq!(fixture.0.topic(topic).and_then(|t| t.deleted).map(|d| d.remaining), Some(HOUR));
     assert_eq!(fixture.hosted_by(2).len(), 1);
     let replica = fixture.replica(2);
-    fixture.apply_topic_command(TopicCommand::AdvanceGracePeriod { topic, elapsed: HOUR }).expect("aged");
+    fixture
+        .apply_topic_command(TopicCommand::AdvanceGracePeriod { topic, started: LogTime(5), elapsed: HOUR })
+        .expect("aged");
     let assignments = fixture.0.assignments_for(NodeId(2));
     assert_eq!((assignments.replicas.len(), assignments.retired), (0, vec![(RaftGroupId(2), replica)]));
     assert!(fixture.0.partitions().is_empty());
@@ -202,7 +208,70 @@ fn a_topic_is_listed_as_purged_only_after_its_grace_period_and_its_id_is_not_reu
     let (mut fixture, topic) = with_topic();
     fixture.delete(topic);
     assert_eq!(fixture.0.purged_topics().count(), 0, "it can still be restored");
-    fixture.apply_topic_command(TopicCommand::AdvanceGracePeriod { topic, elapsed: 72 * HOUR }).expect("aged");
+    fixture
+        .apply_topic_command(TopicCommand::AdvanceGracePeriod { topic, started: LogTime(5), elapsed: 72 * HOUR })
+        .expect("aged");
     assert_eq!(fixture.round_trip().purged_topics().collect::<Vec<_>>(), [topic]);
     assert_eq!(recover(&mut fixture, topic, 0), Err(Reason::InvalidArgument), "its folder is being deleted");
+}
+
+#[test]
+fn a_setting_that_keeps_less_is_enforced_only_after_its_grace_period() {
+    let none = RetentionChange::default();
+    let generous = RetentionChange { age: Some(Some(24 * HOUR)), until_consumed: Some(true), ..none };
+    for change in [
+        RetentionChange { age: Some(Some(HOUR)), ..none },
+        RetentionChange { bytes: Some(Some(1 << 20)), ..none },
+        RetentionChange { keys: Some(10_000), ..none },
+        RetentionChange { until_consumed: Some(false), ..none },
+        RetentionChange { trace_bytes: Some(0), ..none },
+    ] {
+        let (mut fixture, topic) = with_topic();
+        let enforced = |fixture: &Fixture| fixture.0.assignments_for(NodeId(1)).replicas[0].retention;
+        let advance = |started, elapsed| TopicCommand::AdvanceGracePeriod { topic, started: LogTime(started), elapsed };
+        let confirmed = |change| TopicCommand::Alter { topic, change, grace_period: Duration::ZERO };
+        fixture.apply_topic_command(confirmed(generous)).expect("altered");
+        let before = enforced(&fixture);
+        fixture.apply_topic_command(TopicCommand::Alter { topic, change, grace_period: 72 * HOUR }).expect("altered");
+        assert!(fixture.0.audit().records().last().expect("audited").effect.contains("enforced in 72 h"));
+        assert_eq!(Directory::decode(&fixture.0.encode()).as_ref(), Ok(&fixture.0));
+        for command in
+            [advance(5, 71 * HOUR), advance(4, HOUR), confirmed(RetentionChange { tiered: Some(false), ..none })]
+        {
+            fixture.apply_topic_command(command).expect("applied");
+            assert_eq!(enforced(&fixture), before, "{change:?}");
+        }
+        let version = fixture.0.topology_version();
+        fixture.apply_topic_command(advance(5, HOUR)).expect("aged");
+        assert_eq!(enforced(&fixture), change.apply_to(before));
+        assert!(fixture.0.topology_version() > version, "nodes get new assignments");
+    }
+}
+
+#[test]
+fn the_old_value_cancels_a_pending_setting_and_a_stricter_one_restarts_its_grace_period() {
+    let (mut fixture, topic) = with_topic();
+    let mut remaining_after = |age| {
+        let change = RetentionChange { age: Some(age), ..RetentionChange::default() };
+        fixture.apply_topic_command(TopicCommand::Alter { topic, change, grace_period: 72 * HOUR }).expect("altered");
+        let advance = TopicCommand::AdvanceGracePeriod { topic, started: LogTime(5), elapsed: HOUR };
+        fixture.apply_topic_command(advance).expect("aged");
+        let topic = fixture.0.topic(topic).expect("it exists");
+        assert_eq!((topic.retention.age, topic.requested_settings().age), (None, age));
+        topic.grace_period().map(|period| period.remaining)
+    };
+    assert_eq!(remaining_after(Some(2 * HOUR)), Some(71 * HOUR));
+    assert_eq!(remaining_after(Some(3 * HOUR)), Some(70 * HOUR));
+    assert_eq!(remaining_after(Some(HOUR)), Some(71 * HOUR));
+    assert_eq!(remaining_after(None), None);
+}
+
+#[test]
+fn a_concurrent_call_that_reuses_an_operation_id_is_refused_at_apply() {
+    let (mut fixture, topic) = with_topic();
+    let delete = CommandKind::Topic(TopicCommand::Delete { topic, grace_period: HOUR });
+    fixture.apply_as(crate::directory::operation_id(7, 1), delete).result.expect("deleted");
+    let restore = CommandKind::Topic(TopicCommand::Restore { topic });
+    let refusal = fixture.apply_as(crate::directory::operation_id(7, 2), restore).result.expect_err("another request");
+    assert_eq!((refusal.reason, fixture.0.topics().count()), (Reason::InvalidArgument, 0));
 }

@@ -328,6 +328,7 @@ impl Replica {
             change: None,
             low_watermark: Offset::ZERO,
             gap_offsets: 0,
+            stored_bytes: 0,
             oldest_record_time: LogTime::ZERO,
             tiering: None,
             keys: KeyHorizon::default(),

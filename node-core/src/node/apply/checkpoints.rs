@@ -39,19 +39,40 @@ pub(crate) struct Checkpoints {
     log_bytes: u64,
     /// A checkpoint is due as soon as the tail is not empty.
     requested: bool,
+    /// The size of the segments at their last survey, plus the entries applied since.
+    stored_bytes: u64,
 }
 
 impl Checkpoints {
     pub(crate) fn new(durable: LogIndex, now: BootTime) -> Self {
         let log = VecDeque::from([(durable, 0)]);
-        Self { durable, in_progress: None, tail_bytes: 0, last_started: now, log, log_bytes: 0, requested: false }
+        Self {
+            durable,
+            in_progress: None,
+            tail_bytes: 0,
+            last_started: now,
+            log,
+            log_bytes: 0,
+            requested: false,
+            stored_bytes: 0,
+        }
     }
 
     pub(crate) fn on_applied(&mut self, index: LogIndex, payload_bytes: usize) {
         let cost = payload_bytes as u64 + ENTRY_OVERHEAD;
         self.tail_bytes += cost;
         self.log_bytes += cost;
+        self.stored_bytes += payload_bytes as u64;
         self.log.push_back((index, cost));
+    }
+
+    pub(crate) fn on_segments_measured(&mut self, bytes: u64) {
+        self.stored_bytes = bytes;
+    }
+
+    /// The estimated size of the replica's segments.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.stored_bytes
     }
 
     /// A snapshot at `index` has replaced the state machine.

@@ -201,6 +201,9 @@ impl NodeCore {
             NodeEvent::TieringJobFinished { group, id, result } => {
                 self.dispatch(group, now, out, |p, ctx| p.on_tiering_job_finished(id, *result, ctx));
             }
+            NodeEvent::ObjectsExamined { group, finding } => {
+                self.dispatch(group, now, out, |p, ctx| p.on_objects_examined(finding, ctx));
+            }
             NodeEvent::StorageDamaged { group, reason } => {
                 if Rule::QuarantineDamaged.is_enforced() {
                     self.dispatch(group, now, out, |p, _| p.local_mut().fail(reason));
@@ -467,6 +470,7 @@ impl NodeCore {
             disk_ok: self.wal.is_ok(),
             draining: self.shutdown_started.is_some(),
             disk_space: self.disks.level(),
+            min_free_bytes: self.config.limits.disk_thresholds.soft_bytes,
             key_capacity: self.config.limits.node_keys_max,
             guaranteed_keys_stored: self.load.usage().guaranteed_keys + self.shards.other_guaranteed_keys(),
             shard: self.config.shard,

@@ -38,7 +38,7 @@ use crate::node::read::{Query, Reader};
 use crate::node::retention::clock_jumps::ClockJumpRecorder;
 use crate::node::retention::key_window::KeyWindowResizer;
 use crate::node::retention::segments::{LogTrimmer, SegmentSurvey};
-use crate::node::tiering::{JobResult, Tiering};
+use crate::node::tiering::{Finding, JobResult, Tiering};
 use crate::partition::{KeyBlock, KeyIndexResults};
 use quiescence::WakeState;
 
@@ -333,9 +333,16 @@ impl PartitionReplica {
     }
 
     pub(crate) fn on_survey(&mut self, survey: SegmentSurvey, ctx: &mut Context<'_>) {
+        self.checkpoints.on_segments_measured(survey.bytes);
         self.tiering.on_survey(&survey, self.outgoing.is_active(), &mut self.local, ctx);
         let is_rewinding = self.local.assignment().retention.until_consumed && self.offsets.is_rewinding();
         self.trimmer.on_survey(survey, self.outgoing.is_active() || is_rewinding, &mut self.local, ctx);
+    }
+
+    pub(crate) fn on_objects_examined(&mut self, finding: Finding, ctx: &Context<'_>) {
+        if !self.outgoing.is_active() {
+            self.tiering.on_finding(finding, &mut self.local, ctx);
+        }
     }
 
     pub(crate) fn on_tiering_job_finished(&mut self, id: JobId, result: JobResult, ctx: &Context<'_>) {

@@ -97,6 +97,7 @@ impl PartitionReplica {
             change: change_report(&self.local, now),
             low_watermark: state.low_watermark(),
             gap_offsets: state.gap_offsets(),
+            stored_bytes: self.checkpoints.stored_bytes(),
             oldest_record_time: self.trimmer.oldest_record(),
             tiering: self.tiering.status(&self.local),
             keys: state.key_horizon(self.local.log_time(now)),

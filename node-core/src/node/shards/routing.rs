@@ -30,6 +30,7 @@ pub fn owner(event: &NodeEvent, count: u32) -> Option<Shard> {
         | E::KeysFound { group, .. }
         | E::SegmentsSurveyed { group, .. }
         | E::TieringJobFinished { group, .. }
+        | E::ObjectsExamined { group, .. }
         | E::StorageDamaged { group, .. } => *group,
         E::Tick
         | E::PeerLost(_)

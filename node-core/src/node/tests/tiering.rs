@@ -10,7 +10,7 @@ use quorate_proto::tiering::{JobId, ObjectName};
 
 use super::harness::{assignment, batch, Cluster, GROUP};
 use crate::node::retention::{ClosedSegment, SegmentSurvey};
-use crate::node::tiering::{JobFailure, JobResult, Sweep, TieringJob};
+use crate::node::tiering::{Finding, JobFailure, JobResult, Sweep, TieringJob};
 use crate::node::{NodeEvent, NodeLimits};
 
 /// Takes the one job that the node has started.
@@ -116,6 +116,30 @@ fn a_new_leader_deletes_local_segments_only_after_a_sweep_has_found_their_object
         assert_eq!(cluster.nodes[&1].remote_log.local_start(), Offset(local_start), "{tail_intact:?}");
         assert!(cluster.report(1).tiering.expect("the leader reports on tiering").damaged);
     }
+}
+
+#[test]
+fn known_damage_outlives_its_leader_and_keeps_the_local_copies_until_the_object_is_verified() {
+    let mut cluster = uploading(Retention { local_bytes: Some(1_000), ..Retention::default() });
+    upload(&mut cluster);
+    let examine = |cluster: &mut Cluster, finding| {
+        cluster.event(1, NodeEvent::ObjectsExamined { group: GROUP, finding });
+        cluster.advance(300);
+    };
+    examine(&mut cluster, Finding::Damaged(Offset(0)..Offset(10)));
+    cluster.kill(1);
+    cluster.restart(1);
+    cluster.advance(1_600);
+    cluster.elect(1);
+    take_over(&mut cluster, 1);
+    survey(&mut cluster, 10);
+    assert!(error(&cluster).contains("offsets 0..10") && cluster.report(1).tiering.unwrap().damaged);
+    assert_eq!(cluster.nodes[&1].remote_log.local_start(), Offset::ZERO);
+    assert_eq!(cluster.report(1).stored_bytes, 4_000);
+
+    examine(&mut cluster, Finding::Intact(Offset(0)..Offset(10)));
+    survey(&mut cluster, 10);
+    assert_eq!((error(&cluster), cluster.nodes[&1].remote_log.local_start()), (String::new(), Offset(10)));
 }
 
 #[test]

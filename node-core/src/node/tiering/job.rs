@@ -1,5 +1,7 @@
 //! The work that a leader asks its shell to do on the object store.
 
+use std::ops::Range;
+
 use quorate_proto::ids::Offset;
 use quorate_proto::internal::tiering_entry::Change;
 use quorate_proto::internal::{Extent, Manifest};
@@ -9,6 +11,30 @@ use crate::partition::RemoteLog;
 
 /// The change to commit after a job, if it has one, or why the job failed.
 pub type JobResult = Result<Option<Change>, JobFailure>;
+
+/// What a read or a verification has found out about the bucket (protocol T8).
+#[derive(Clone, Debug)]
+pub enum Finding {
+    /// The object with these offsets is missing or corrupt.
+    Damaged(Range<Offset>),
+    /// The object with these offsets has been verified.
+    Intact(Range<Offset>),
+    /// The manifest is missing, corrupt or outdated.
+    BadManifest,
+}
+
+impl Finding {
+    /// Whether the log does not reflect it yet.
+    #[must_use]
+    pub fn is_new(&self, log: &RemoteLog) -> bool {
+        let undamaged = |offsets: &Range<Offset>| log.damaged().count_missing_in(offsets.clone());
+        match self {
+            Self::Damaged(offsets) => undamaged(offsets) > 0,
+            Self::Intact(offsets) => undamaged(offsets) < offsets.end.get().saturating_sub(offsets.start.get()),
+            Self::BadManifest => true,
+        }
+    }
+}
 
 /// A failed job. It may have had any part of its effect, or may still have it later.
 #[derive(Clone, Debug, Default)]

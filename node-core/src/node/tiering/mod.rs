@@ -10,13 +10,15 @@
 mod job;
 mod planner;
 
+use std::ops::Range;
+
 use quorate_proto::entry::EntryBuilder;
 use quorate_proto::ids::{LogIndex, Offset};
 use quorate_proto::internal::tiering_entry::Change;
 use quorate_proto::tiering::JobId;
-use quorate_proto::v1::TieringStatus;
+use quorate_proto::v1::{OffsetRange, TieringStatus};
 
-pub use job::{JobFailure, JobResult, Sweep, TieringJob};
+pub use job::{Finding, JobFailure, JobResult, Sweep, TieringJob};
 use quorate_consensus::rule::Rule;
 
 use crate::node::apply::checkpoints::Checkpoints;
@@ -99,10 +101,31 @@ impl Tiering {
         if Rule::UploadBeforeLocalTrim.is_enforced() {
             start = start.min(remote.end());
         }
+        // The replicas have the last copy of a damaged object's records (T8).
+        if let Some(damaged) = remote.damaged().ranges().find(|offsets| offsets.end > remote.local_start()) {
+            start = start.min(Some(damaged.start));
+        }
         if let Some(start) = start.filter(|start| *start > remote.local_start()) {
             // If the proposal is dropped, the next survey repeats it.
             propose(&Change::LocalStart(start.get()), local, ctx);
         }
+    }
+
+    /// Records a finding in the log, so that every later leader reports the damage too (T8).
+    pub(crate) fn on_finding(&mut self, finding: Finding, local: &mut LocalReplica, ctx: &Context<'_>) {
+        if local.serving_term(ctx.now).is_none() || !finding.is_new(local.state_machine().remote()) {
+            return;
+        }
+        let to_wire = |offsets: Range<Offset>| OffsetRange { start: offsets.start.get(), end: offsets.end.get() };
+        let change = match finding {
+            Finding::Damaged(offsets) => Change::Damaged(to_wire(offsets)),
+            Finding::Intact(offsets) => Change::Intact(to_wire(offsets)),
+            Finding::BadManifest => {
+                return self.leadership.iter_mut().for_each(|leader| leader.planner.rewrite_manifest())
+            }
+        };
+        // If the proposal is dropped, the next read or verification repeats it.
+        propose(&change, local, ctx);
     }
 
     /// The shell has finished a job. The result of an earlier term's job is dropped, and a sweep deletes its object (T2).
@@ -157,6 +180,7 @@ impl Tiering {
         let (pending_since, pending_bytes) = self.survey.not_uploaded.filter(|_| is_waiting).unwrap_or_default();
         let local_start: Offset = state.remote().local_start().max(state.low_watermark());
         let failure = leader.planner.failure();
+        let damage = describe_damage(state.remote());
         Some(Box::new(TieringStatus {
             local_bytes: if local_start < state.high_watermark() { self.survey.bytes } else { 0 },
             remote_bytes: state.remote().bytes(),
@@ -164,10 +188,25 @@ impl Tiering {
             remote_end: state.upload_start().get(),
             pending_bytes,
             pending_since_us: pending_since.0,
-            error: failure.map(|failure| failure.error.clone()).unwrap_or_default(),
-            damaged: failure.is_some_and(|failure| failure.is_damage),
+            damaged: damage.is_some() || failure.is_some_and(|failure| failure.is_damage),
+            error: failure
+                .map(|failure| failure.error.clone())
+                .into_iter()
+                .chain(damage)
+                .collect::<Vec<_>>()
+                .join("; "),
         }))
     }
+}
+
+fn describe_damage(log: &RemoteLog) -> Option<String> {
+    let damaged = log.damaged();
+    let start = damaged.ranges().next()?.start.get();
+    let end = damaged.ranges().last()?.end.get();
+    Some(format!(
+        "an object within offsets {start}..{end} is missing or corrupt; `quorate verify --remote` names it, and ends \
+         this warning once it is restored"
+    ))
 }
 
 fn propose(change: &Change, local: &mut LocalReplica, ctx: &Context<'_>) -> Option<LogIndex> {

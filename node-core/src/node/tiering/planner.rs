@@ -185,6 +185,13 @@ impl Planner {
         }
     }
 
+    /// Makes the next job a new manifest.
+    pub(super) fn rewrite_manifest(&mut self) {
+        if let Some(written) = &mut self.written {
+            written.outdated = true;
+        }
+    }
+
     /// Whether the replicas may delete uploaded segments (protocol T3). A running sweep may need them for a rebuild.
     pub(super) fn allows_local_trim(&self) -> bool {
         self.tail_intact && self.running != Some(Kind::Sweep)

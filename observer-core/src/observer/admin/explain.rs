@@ -6,7 +6,9 @@ use quorate_consensus::directory::Partition;
 use quorate_consensus::runbook::Runbook;
 use quorate_proto::control::{DiskSpace, LogIntegrity, Role};
 use quorate_proto::ids::{NodeId, RaftGroupId, ReplicaId};
+use quorate_proto::settings::OBJECT_STORE_ID;
 
+use super::object_store::misconfigured_nodes;
 use crate::arbiter::{
     all_replica_recovery, assess, next_step, plan_handoff, reported_leader, Arbiter, ChangeStep, DecisionInputs,
     Leader, LeaderHealth, ReceivedReport, DISCONNECT_GRACE, NEEDS_OPERATOR_AFTER,
@@ -78,6 +80,9 @@ impl Explainer<'_> {
                 remarks.push(Remark::duplicate_node(name, id.get(), &node.registration.peer_address, duplicate));
             }
             remarks.extend(view.connection_limit_reached.map(|limit| Remark::connection_limit(name, limit)));
+        }
+        if directory.settings().text(OBJECT_STORE_ID).is_some() {
+            remarks.extend(misconfigured_nodes(self.state).iter().map(|what| Remark::wrong_object_store(what)));
         }
         remarks
     }

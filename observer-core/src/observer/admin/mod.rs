@@ -1,7 +1,7 @@
 //! Administrative requests. Each handler validates its request on the observer leader and proposes a command. The
 //! request is answered when that command is applied.
 //!
-//! - `topics`: create, alter, delete and restore topics.
+//! - `topics`: create, alter, delete, restore and purge topics. `object_store`: whether the nodes share one store.
 //! - `leaders`: hand off, pin and drain.
 //! - `replicas`: replace a replica, or cancel the task.
 //! - `scaling`: rebalance, and remove nodes. `settings`: change cluster settings.
@@ -9,7 +9,7 @@
 //! - `access`: change users, roles and rules.
 //! - `feature_level`: finalize an upgrade.
 //! - `explain`: collects the input of [`why`](crate::why).
-//! - `lookup`: helpers for the above.
+//! - `operation`: recognises retries. `lookup`: helpers for the above.
 
 pub mod accept_time;
 pub mod access;
@@ -18,6 +18,8 @@ pub mod explain;
 mod feature_level;
 mod leaders;
 mod lookup;
+pub mod object_store;
+pub mod operation;
 pub mod rebuild;
 mod replicas;
 pub mod scaling;
@@ -25,7 +27,7 @@ mod settings;
 pub mod topics;
 
 use quorate_consensus::rule::Rule;
-use quorate_proto::ids::{OperationId, Ticket};
+use quorate_proto::ids::Ticket;
 use quorate_proto::refusal::Refusal;
 
 use super::audit::describe;
@@ -47,39 +49,32 @@ pub struct AdminHandler<'a> {
 
 impl AdminHandler<'_> {
     pub fn handle(&mut self, ctx: &mut Context<'_>, ticket: Ticket, caller: Caller, request: AdminRequest) {
+        let call = AdminCall { ticket, operation: operation::bind(&caller.principal, &request) };
         ctx.begin_admin(ticket, caller, describe(&request));
-        if let Err(refusal) = self.dispatch(ctx, AdminCall { ticket, operation: OperationId::NONE }, request) {
+        if let Err(refusal) = self.dispatch(ctx, call, request) {
             ctx.refuse_admin(ticket, refusal);
         }
     }
 
     fn dispatch(&mut self, ctx: &mut Context<'_>, call: AdminCall, request: AdminRequest) -> Result<(), Refusal> {
-        // A request's own operation ID takes precedence over that of an enclosing `Idempotent`.
-        let call_with = |operation| if operation == OperationId::NONE { call } else { AdminCall { operation, ..call } };
+        ctx.directory().check_operation(call.operation)?;
+        // The retry of a creation must fail if its topic has been deleted since, which the directory decides.
+        if is_duplicate(ctx, call) && !matches!(request, AdminRequest::CreateTopic { .. }) {
+            ctx.answer_admin(call.ticket);
+            return Ok(());
+        }
         match request {
-            AdminRequest::Idempotent { operation, .. }
-            | AdminRequest::AlterTopic { operation, .. }
-            | AdminRequest::DeleteTopic { operation, .. }
-            | AdminRequest::RestoreTopic { operation, .. }
-                if is_duplicate(ctx, operation) =>
-            {
-                ctx.answer_admin(call.ticket);
-                Ok(())
-            }
-            AdminRequest::Idempotent { operation, request } => {
-                self.dispatch(ctx, AdminCall { operation, ..call }, *request)
-            }
-            AdminRequest::CreateTopic { name, partitions, operation, topic_id, retention, partitioner, recovery } => {
+            AdminRequest::Idempotent { request, .. } => self.dispatch(ctx, call, *request),
+            AdminRequest::CreateTopic { name, partitions, topic_id, retention, partitioner, recovery, .. } => {
                 let topic = topics::NewTopic { name, id: topic_id, partitions, retention, partitioner, recovery };
-                topics::create(ctx, call_with(operation), self.disk, self.sessions, topic)
+                topics::create(ctx, call, self.disk, self.sessions, topic)
             }
-            AdminRequest::AlterTopic { name, change, operation } => {
-                topics::alter(ctx, call_with(operation), &name, change)
+            AdminRequest::AlterTopic { name, change, confirmation, .. } => {
+                topics::alter(ctx, call, &name, change, &confirmation)
             }
-            AdminRequest::DeleteTopic { name, plan, operation } => {
-                topics::delete(ctx, call_with(operation), &name, &plan)
-            }
-            AdminRequest::RestoreTopic { name, id, operation } => topics::restore(ctx, call_with(operation), &name, id),
+            AdminRequest::DeleteTopic { name, plan, .. } => topics::delete(ctx, call, &name, &plan),
+            AdminRequest::PurgeTopic { name, id, plan } => topics::purge(ctx, call, &name, id, &plan),
+            AdminRequest::RestoreTopic { name, id, .. } => topics::restore(ctx, call, &name, id),
             AdminRequest::ResetGroup(request) => self.reset_plans.execute(ctx, call, self.sessions, &request),
             AdminRequest::DeleteGroup(group) => groups::delete(ctx, call, self.sessions, &group),
             AdminRequest::Handoff { topic, partition, to, pin } => {
@@ -108,7 +103,7 @@ impl AdminHandler<'_> {
 }
 
 /// Whether the request is a retry of an operation that has been applied.
-fn is_duplicate(ctx: &Context<'_>, operation: OperationId) -> bool {
-    let applied = ctx.is_leading() && ctx.directory().has_applied_operation(operation);
+fn is_duplicate(ctx: &Context<'_>, call: AdminCall) -> bool {
+    let applied = ctx.is_leading() && ctx.directory().has_applied_operation(call.operation);
     applied && Rule::IdempotentAdminCalls.is_enforced()
 }

@@ -1,10 +1,11 @@
-//! Requests that create, alter, delete and restore topics, and the timers that purge deleted ones.
+//! Requests that create, alter, delete, restore and purge topics, and the timers of their grace periods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_consensus::directory::{
-    place_partitions, replicas_per_node, CommandKind, Deletion, Directory, Topic, TopicCommand, MAX_PARTITIONS,
+    describe_change, place_partitions, replicas_per_node, CommandKind, Directory, GracePeriod, Partition, Topic,
+    TopicCommand, MAX_PARTITIONS,
 };
 use quorate_proto::control::{KeyWindowLimits, Retention, RetentionChange};
 use quorate_proto::ids::{NodeId, RaftGroupId, TopicId};
@@ -14,16 +15,17 @@ use quorate_proto::slot::Partitioner;
 use quorate_proto::tiering::Recovery;
 use quorate_proto::time::{BootTime, LogTime};
 
-use super::feature_level;
-use crate::arbiter::DecisionInputs;
+use super::{feature_level, object_store};
+use crate::arbiter::{reserved_keys, reserves_keys, DecisionInputs};
 use crate::observer::context::{AdminCall, Context, SharedState};
+use crate::observer::event::Confirmation;
 use crate::observer::health::DiskHealth;
 use crate::observer::log::Pending;
 use crate::observer::nodes::Sessions;
 use crate::observer::plan_token;
 
-/// The elapsed grace period of a deleted topic is logged at least this often.
-const PURGE_LOG_INTERVAL: Duration = Duration::from_secs(600);
+/// The elapsed part of a grace period is logged at least this often.
+const GRACE_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 /// A topic to be created.
 pub struct NewTopic {
@@ -35,9 +37,9 @@ pub struct NewTopic {
     pub recovery: Option<Recovery>,
 }
 
-/// The preview of a topic's deletion.
+/// The preview of a topic's deletion or purge, or of a change of its settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DeletionPlan {
+pub struct TopicPlan {
     /// The token that executes the plan.
     pub token: String,
     /// A description of the effect, line by line.
@@ -84,13 +86,13 @@ pub fn create(
     } else {
         let live: BTreeSet<NodeId> = ctx.view.placement_candidates(ctx.directory(), &ctx.cfg.timing, ctx.now).collect();
         let placements = place_partitions(ctx.directory(), &live, partitions)?;
-        check_key_capacity(
-            &ctx.inputs(),
-            &name,
-            placements.iter().flatten().copied(),
-            0,
-            retention.key_window_limits().min,
-        )?;
+        if retention.tiered || recovery.is_some() {
+            object_store::ensure_shared(ctx, &subject)?;
+        }
+        if reserves_keys(&name, retention) {
+            let holders = placements.iter().flatten().copied();
+            check_key_capacity(&ctx.inputs(), &name, holders, 0, retention.key_window_limits().min)?;
+        }
         placements
     };
     feature_level::finalize_before_first_topic(ctx);
@@ -99,24 +101,86 @@ pub fn create(
     ctx.propose_admin(call, command, &subject)
 }
 
-pub fn alter(ctx: &mut Context<'_>, call: AdminCall, name: &str, change: RetentionChange) -> Result<(), Refusal> {
-    let topic = live_topic(ctx, name)?;
+/// Checks a change of a topic's settings, and describes what enforcing it at once would do.
+pub fn change_plan(
+    state: &SharedState,
+    now: BootTime,
+    name: &str,
+    change: RetentionChange,
+) -> Result<TopicPlan, Refusal> {
+    let topic = live_topic(state, name)?;
     let sets_local_limit = change.local_age.flatten().is_some() || change.local_bytes.flatten().is_some();
     if sets_local_limit && !change.apply_to(topic.retention).tiered {
         return Err(not_tiered(name));
     }
+    if change.tiered == Some(true) && !topic.retention.tiered {
+        object_store::ensure_shared(state, &subject(name))?;
+    }
     let old_keys = topic.retention.key_window_limits().min;
     // A reduction is always accepted, even if the nodes are over their capacity.
     if let Some(new_keys) = change.keys.filter(|keys| *keys > old_keys) {
-        let partitions = topic.groups.iter().filter_map(|group| ctx.directory().partition(*group));
+        let partitions = topic.groups.iter().filter_map(|group| state.directory().partition(*group));
         let holders = partitions.flat_map(|partition| partition.replicas.iter().map(|(_, node)| *node));
-        check_key_capacity(&ctx.inputs(), name, holders, old_keys, new_keys)?;
+        check_key_capacity(&state.inputs_at(now), name, holders, old_keys, new_keys)?;
     }
-    let command = TopicCommand::Alter { topic: topic.id, change };
-    ctx.propose_admin(call, CommandKind::Topic(command), &subject(name))
+    let before = topic.retention;
+    let after = change.apply_to(before);
+    let mut effect = vec![describe_change(before, after)];
+    if after.keeps_less_than(before) {
+        effect.push("Whatever exceeds the new settings is permanently deleted within seconds.".to_owned());
+    }
+    let basis = format!("alter {} {} {before:?} {after:?}", state.cfg.cluster, topic.id);
+    Ok(TopicPlan { token: plan_token::issue(&basis, state.clock.read(now)), effect, topic: topic.id, basis })
 }
 
-pub fn deletion_plan(state: &SharedState, now: BootTime, name: &str) -> Result<DeletionPlan, Refusal> {
+pub fn alter(
+    ctx: &mut Context<'_>,
+    call: AdminCall,
+    name: &str,
+    change: RetentionChange,
+    confirmation: &Confirmation,
+) -> Result<(), Refusal> {
+    let plan = change_plan(ctx, ctx.now, name, change)?;
+    let subject = subject(name);
+    let grace_period = match confirmation {
+        Confirmation::Plan(token) => {
+            let hint = "it is for another change, the settings have changed, or the plan expired";
+            plan_token::verify(token, &plan.basis, ctx.cluster_time(), &subject, hint)?;
+            Duration::ZERO
+        }
+        Confirmation::UnusedTopic => Duration::ZERO,
+        Confirmation::None => ctx.cfg.timing.deleted_topic_retention,
+    };
+    ctx.propose_admin(
+        call,
+        CommandKind::Topic(TopicCommand::Alter { topic: plan.topic, change, grace_period }),
+        &subject,
+    )
+}
+
+/// Whether the change would have a grace period although the topic seems never to have stored a record. Reports that
+/// arrived before `since` prove nothing; without it, the latest ones count.
+pub fn tightens_unused_topic(
+    state: &SharedState,
+    name: &str,
+    change: RetentionChange,
+    since: Option<BootTime>,
+) -> bool {
+    let Ok(topic) = live_topic(state, name) else { return false };
+    let is_unused = |group: &RaftGroupId| {
+        let leader = state.directory().leader_of(*group);
+        let latest = leader.and_then(|(node, lease)| state.view.report(state.directory(), *group, lease.replica, node));
+        let Some(since) = since else { return latest.is_none_or(|latest| latest.report.high_watermark.get() == 0) };
+        latest.is_some_and(|latest| {
+            latest.received_at >= since && latest.report.serving && latest.report.high_watermark.get() == 0
+        })
+    };
+    change.apply_to(topic.retention).keeps_less_than(topic.retention)
+        && topic.recovered_from.is_none()
+        && topic.groups.iter().all(is_unused)
+}
+
+pub fn deletion_plan(state: &SharedState, now: BootTime, name: &str) -> Result<TopicPlan, Refusal> {
     let topic = live_topic(state, name)?;
     let hours = state.cfg.timing.deleted_topic_retention.as_secs().div_ceil(3600);
     let records: u64 = topic.groups.iter().filter_map(|group| reported_records(state, *group)).sum();
@@ -130,7 +194,7 @@ pub fn deletion_plan(state: &SharedState, now: BootTime, name: &str) -> Result<D
         format!("Then it is permanently deleted from {}{bucket}.", host_names(state.directory(), topic).join(", ")),
     ];
     let basis = format!("delete {} {} {}", state.cfg.cluster, topic.id, topic.groups.len());
-    Ok(DeletionPlan { token: plan_token::issue(&basis, state.clock.read(now)), effect, topic: topic.id, basis })
+    Ok(TopicPlan { token: plan_token::issue(&basis, state.clock.read(now)), effect, topic: topic.id, basis })
 }
 
 pub fn delete(ctx: &mut Context<'_>, call: AdminCall, name: &str, token: &str) -> Result<(), Refusal> {
@@ -141,6 +205,39 @@ pub fn delete(ctx: &mut Context<'_>, call: AdminCall, name: &str, token: &str) -
     let keep = ctx.cfg.timing.deleted_topic_retention;
     let command = TopicCommand::Delete { topic: plan.topic, grace_period: keep };
     ctx.propose_admin(call, CommandKind::Topic(command), &subject)
+}
+
+pub fn purge_plan(state: &SharedState, now: BootTime, name: &str, id: Option<TopicId>) -> Result<TopicPlan, Refusal> {
+    state.ensure_leading(&subject(name))?;
+    let topic = state.directory().deleted_topic_by_name(name, id)?;
+    let records: u64 = topic.groups.iter().filter_map(|group| reported_records(state, *group)).sum();
+    let hosts = host_names(state.directory(), topic).join(", ");
+    let effect = vec![
+        format!(
+            "The deleted topic {} has {} partitions with {records} records, as last reported.",
+            topic.id,
+            topic.groups.len()
+        ),
+        format!("They are permanently deleted from {hosts}, and from the object store if they were uploaded."),
+        "The topic can no longer be restored.".to_owned(),
+    ];
+    let basis = format!("purge {} {} {:?}", state.cfg.cluster, topic.id, topic.deleted.map(|deleted| deleted.at));
+    Ok(TopicPlan { token: plan_token::issue(&basis, state.clock.read(now)), effect, topic: topic.id, basis })
+}
+
+pub fn purge(
+    ctx: &mut Context<'_>,
+    call: AdminCall,
+    name: &str,
+    id: Option<TopicId>,
+    token: &str,
+) -> Result<(), Refusal> {
+    let plan = purge_plan(ctx, ctx.now, name, id)?;
+    let subject = subject(name);
+    let hint = "it is for another deletion, or the plan expired";
+    plan_token::verify(token, &plan.basis, ctx.cluster_time(), &subject, hint)?;
+    ctx.describe_effect(call, plan.effect.join(" "));
+    ctx.propose_admin(call, CommandKind::Topic(TopicCommand::Purge { topic: plan.topic }), &subject)
 }
 
 pub fn restore(ctx: &mut Context<'_>, call: AdminCall, name: &str, id: Option<TopicId>) -> Result<(), Refusal> {
@@ -186,9 +283,10 @@ fn check_key_capacity(
 ) -> Result<(), Refusal> {
     let reported = |node| inputs.view.node(node).filter(|view| view.max_keys > 0);
     let max_keys = |node| reported(node).map_or(NODE_KEYS_MAX, |view| view.max_keys);
-    inputs.directory.check_key_capacity(name, holders.clone(), new_keys, max_keys)?;
+    let keys_of = |partition: &Partition| reserved_keys(inputs, partition);
+    inputs.directory.check_key_capacity(name, holders.clone(), new_keys, max_keys, keys_of)?;
     // Keys that are promised but not stored yet will need disk space too.
-    let promised = inputs.directory.reserved_keys(None);
+    let promised = inputs.directory.reserved_keys(None, keys_of);
     let reserved = |node| {
         let keys =
             reported(node).zip(promised.get(&node)).map(|(view, all)| all.saturating_sub(view.reserved_keys_stored));
@@ -223,33 +321,33 @@ fn check_key_capacity(
     Err(Refusal::new(Reason::InvalidArgument, what, subject(name), action))
 }
 
-/// Counts down the grace period of deleted topics.
+/// Counts down the grace periods of deleted topics and of pending settings.
 ///
 /// The observer leader measures it on its monotonic clock and logs it in steps. Time since the last step is lost with
 /// the leader. Data may therefore stay longer than configured, but no wall clock can shorten the period (protocol W5).
 #[derive(Debug, Default)]
-pub struct PurgeTimers {
-    /// The start of the time that is not logged yet, by topic and deletion time.
+pub struct GraceTimers {
+    /// The start of the time that is not logged yet, by topic and start of the grace period.
     unlogged_since: BTreeMap<(TopicId, LogTime), BootTime>,
 }
 
-impl PurgeTimers {
+impl GraceTimers {
     pub fn reset(&mut self) {
         self.unlogged_since.clear();
     }
 
     /// Logs the steps that are due.
     pub fn on_round(&mut self, ctx: &mut Context<'_>) {
-        let deleted: Vec<(TopicId, Deletion)> =
-            ctx.directory().deleted_topics().filter_map(|topic| Some((topic.id, topic.deleted?))).collect();
+        let topics = ctx.directory().topics().chain(ctx.directory().deleted_topics());
+        let running: Vec<_> = topics.filter_map(|topic| Some((topic.id, topic.grace_period()?))).collect();
         let previous = std::mem::take(&mut self.unlogged_since);
-        for (topic, Deletion { at, remaining: left }) in deleted {
+        for (topic, GracePeriod { at, remaining: left }) in running {
             let since = previous.get(&(topic, at)).copied().unwrap_or(ctx.now);
             // The command stores whole milliseconds.
             let by = Duration::from_millis(u64::try_from(ctx.now.since(since).as_millis()).unwrap_or(u64::MAX));
-            let logged = by >= left.min(PURGE_LOG_INTERVAL)
+            let logged = by >= left.min(GRACE_LOG_INTERVAL)
                 && ctx.propose(
-                    CommandKind::Topic(TopicCommand::AdvanceGracePeriod { topic, elapsed: by }),
+                    CommandKind::Topic(TopicCommand::AdvanceGracePeriod { topic, started: at, elapsed: by }),
                     Pending::Detached,
                 );
             self.unlogged_since.insert((topic, at), if logged { since + by } else { since });

@@ -23,6 +23,9 @@ pub fn describe(request: &AdminRequest) -> AuditRecord {
         }
         AdminRequest::AlterTopic { name, change, .. } => ("topic alter", name.clone(), describe_settings(change)),
         AdminRequest::DeleteTopic { name, .. } => ("topic delete", name.clone(), none()),
+        AdminRequest::PurgeTopic { name, id, .. } => {
+            ("topic purge", name.clone(), id.map_or_else(none, |id| format!("--id {id}")))
+        }
         AdminRequest::RestoreTopic { name, id, .. } => {
             ("topic restore", name.clone(), id.map_or_else(none, |id| format!("--id {id}")))
         }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_consensus::directory::Directory;
 use quorate_consensus::effect::RecoveredLog;
 use quorate_consensus::timing::Timing;
-use quorate_proto::control::{LogIntegrity, ObserverInfo};
-use quorate_proto::ids::{NodeId, OperationId, PartitionNo, RaftGroupId, Term};
+use quorate_proto::control::{LogIntegrity, ObserverInfo, RetentionChange};
+use quorate_proto::ids::{NodeId, OperationId, PartitionNo, RaftGroupId, Term, TopicId};
 use quorate_proto::refusal::Refusal;
 use quorate_proto::time::{BootTime, LogTime};
 use quorate_proto::v1;
@@ -17,12 +17,14 @@ use super::admin::accept_time::{self, TimePlan};
 use super::admin::access::InitialAdmin;
 use super::admin::break_glass::{self, BreakGlassPlan};
 use super::admin::explain::Explainer;
+use super::admin::object_store::StoreRecorder;
 use super::admin::rebuild::{self, RebuildPlan};
-use super::admin::scaling;
-use super::admin::topics::{self, DeletionPlan, PurgeTimers};
+use super::admin::topics::{self, GraceTimers, TopicPlan};
+use super::admin::{operation, scaling};
 use super::config::{ObserverConfig, StartError};
 use super::context::SharedState;
 use super::control::Controller;
+use super::event::AdminRequest;
 use super::groups::GroupCoordinator;
 use super::health::{DiskHealth, LeaderTransfer, RejoinBarrier};
 use super::log::DirectoryLog;
@@ -42,7 +44,8 @@ pub struct ObserverCore {
     exit_notices: ExitNotices,
     controller: Controller,
     groups: GroupCoordinator,
-    purge_timers: PurgeTimers,
+    grace_timers: GraceTimers,
+    store_recorder: StoreRecorder,
     initial_admin: InitialAdmin,
     disk: DiskHealth,
     rejoin: RejoinBarrier,
@@ -70,7 +73,8 @@ impl ObserverCore {
             exit_notices: ExitNotices::default(),
             controller: Controller::default(),
             groups: GroupCoordinator::default(),
-            purge_timers: PurgeTimers::default(),
+            grace_timers: GraceTimers::default(),
+            store_recorder: StoreRecorder::default(),
             initial_admin: InitialAdmin::default(),
             disk: DiskHealth::default(),
             rejoin: RejoinBarrier::new(cfg.log_integrity, now),
@@ -192,8 +196,38 @@ impl ObserverCore {
     ///
     /// # Errors
     /// `NOT_LEADER`; `UNKNOWN_TOPIC`.
-    pub fn deletion_plan(&self, now: BootTime, name: &str) -> Result<DeletionPlan, Refusal> {
+    pub fn deletion_plan(&self, now: BootTime, name: &str) -> Result<TopicPlan, Refusal> {
         topics::deletion_plan(&self.state, now, name)
+    }
+
+    /// Previews the purge of a deleted topic.
+    ///
+    /// # Errors
+    /// `NOT_LEADER`; `UNKNOWN_TOPIC`; `INVALID_ARGUMENT` if several deleted topics match.
+    pub fn purge_plan(&self, now: BootTime, name: &str, id: Option<TopicId>) -> Result<TopicPlan, Refusal> {
+        topics::purge_plan(&self.state, now, name, id)
+    }
+
+    /// Previews a change of a topic's settings without a grace period.
+    ///
+    /// # Errors
+    /// `NOT_LEADER`; `UNKNOWN_TOPIC`; whatever the change itself would be refused with.
+    pub fn change_plan(&self, now: BootTime, name: &str, change: RetentionChange) -> Result<TopicPlan, Refusal> {
+        topics::change_plan(&self.state, now, name, change)
+    }
+
+    /// Whether the change keeps less, and the topic has never stored a record. With `since`, every leader must have
+    /// reported that after this time. Without it, the answer is a guess.
+    #[must_use]
+    pub fn tightens_unused_topic(&self, name: &str, change: RetentionChange, since: Option<BootTime>) -> bool {
+        topics::tightens_unused_topic(&self.state, name, change, since)
+    }
+
+    /// Whether the principal has already used this request's operation ID, for this request or for another one.
+    #[must_use]
+    pub fn knows_operation(&self, principal: &str, request: &AdminRequest) -> bool {
+        let operation = operation::bind(principal, request);
+        self.directory().has_applied_operation(operation) || self.directory().check_operation(operation).is_err()
     }
 
     /// Previews a break-glass permit for the partition's replica on `node`.

@@ -154,7 +154,8 @@ impl ObserverCore {
         let ctx = &mut self.state.context(now, out);
         self.controller.on_round(ctx);
         self.groups.on_round(ctx);
-        self.purge_timers.on_round(ctx);
+        self.grace_timers.on_round(ctx);
+        self.store_recorder.on_round(ctx);
         self.initial_admin.on_round(ctx, &self.sessions);
         self.controller.record_outages(ctx);
         // Strangers must not use up the space that is kept for the protocol's own commands (protocol B5).
@@ -359,7 +360,7 @@ impl ObserverCore {
 
     fn on_leadership_gained(&mut self, now: BootTime, out: &mut Effects) {
         let ctx = &mut self.state.context(now, out);
-        self.purge_timers.reset();
+        self.grace_timers.reset();
         self.sessions.compare_directories(ctx.directory());
         ctx.inherit_leases();
         if ctx.directory().cluster() != ctx.cfg.cluster {

@@ -7,6 +7,7 @@ mod break_glass;
 mod disk;
 mod feature_level;
 mod groups;
+mod guards;
 mod handoff;
 mod harness;
 mod outages;

@@ -2,7 +2,7 @@
 
 use super::harness::DELETED_RETENTION;
 use super::*;
-use crate::observer::event::AdminRequest;
+use crate::observer::event::{AdminRequest, Confirmation};
 
 const NAME: &str = "default/t";
 
@@ -18,7 +18,7 @@ fn delete(
     cluster.admin[&ticket].clone()
 }
 
-fn plan(cluster: &TestCluster) -> crate::observer::DeletionPlan {
+fn plan(cluster: &TestCluster) -> crate::observer::TopicPlan {
     let leader = cluster.leader().expect("led");
     cluster.cores[&leader].deletion_plan(cluster.now, NAME).expect("a plan")
 }
@@ -133,6 +133,7 @@ fn a_topic_whose_keys_do_not_fit_is_refused_with_a_suggestion() {
     let wide = AdminRequest::AlterTopic {
         name: "default/wide".to_owned(),
         change: RetentionChange { keys: Some(400_000), ..RetentionChange::default() },
+        confirmation: Confirmation::None,
         operation: OperationId(59),
     };
     let ticket = cluster.send_admin(&wide);
@@ -145,7 +146,12 @@ fn a_topic_whose_keys_do_not_fit_is_refused_with_a_suggestion() {
     let alter = |cluster: &mut TestCluster, operation, keys| {
         let change = RetentionChange { keys: Some(keys), ..RetentionChange::default() };
         let name = "default/wide".to_owned();
-        let ticket = cluster.send_admin(&AdminRequest::AlterTopic { name, change, operation: OperationId(operation) });
+        let ticket = cluster.send_admin(&AdminRequest::AlterTopic {
+            name,
+            change,
+            confirmation: Confirmation::None,
+            operation: OperationId(operation),
+        });
         cluster.run_until("an answer", |w| w.admin.contains_key(&ticket));
         cluster.admin[&ticket].clone()
     };

@@ -72,6 +72,16 @@ impl SecurityService {
         Ok(PolicyChangeResponse { directory_version: policy_of(access)?.version().get() })
     }
 
+    /// A retry must derive the same verifiers, because they show whether it has the same password.
+    fn salt(&self, change: &str, operation_id: &[u8]) -> [u8; 32] {
+        if operation_id.iter().all(|byte| *byte == 0) {
+            return rand::random();
+        }
+        let mut hasher = blake3::Hasher::new_derive_key("quorate password salt");
+        hasher.update(format!("{} {change} ", self.core.config.cluster()).as_bytes()).update(operation_id);
+        hasher.finalize().into()
+    }
+
     async fn password(
         &self,
         access: &Access,
@@ -97,7 +107,9 @@ impl SecurityService {
                 return invalid("only your own old password can be checked", "leave the old password out");
             }
         };
-        let (is_charged, verifiers) = (replaces.is_some(), derive(request.password).await?);
+        let is_charged = replaces.is_some();
+        let salt = self.salt(&format!("{caller} sets {user}"), &request.operation_id);
+        let verifiers = derive(request.password, salt).await?;
         let change = PolicyChange::SetPassword { user: user.clone(), verifiers, replaces };
         let changed = self.change(access, change, &request.operation_id).await;
         if is_charged && changed.is_ok() {
@@ -135,9 +147,9 @@ fn query<T, R>(call: Call<T>, answer: impl FnOnce(&Access, &AccessPolicy, T) -> 
 }
 
 /// Key derivation is slow by design, so it must not run on the threads that serve the nodes' sessions.
-async fn derive(password: String) -> Result<PasswordVerifiers, Refusal> {
+async fn derive(password: String, salt: [u8; 32]) -> Result<PasswordVerifiers, Refusal> {
     check_password(&password)?;
-    let derived = tokio::task::spawn_blocking(move || derive_verifiers(&password)).await;
+    let derived = tokio::task::spawn_blocking(move || derive_verifiers(&password, salt)).await;
     derived.map_err(|_| Refusal::new(Reason::Busy, "the observer is shutting down", SUBJECT, "repeat the call"))
 }
 
@@ -159,8 +171,10 @@ impl Security for SecurityService {
 
     async fn create_user(&self, call: Call<v1::CreateUserRequest>) -> Reply<PolicyChangeResponse> {
         let change = |request: v1::CreateUserRequest| async move {
-            let user = request.user.parse()?;
-            Ok((PolicyChange::CreateUser { user, verifiers: derive(request.password).await? }, request.operation_id))
+            let user: UserName = request.user.parse()?;
+            let salt = self.salt(&format!("creates {user}"), &request.operation_id);
+            let verifiers = derive(request.password, salt).await?;
+            Ok((PolicyChange::CreateUser { user, verifiers }, request.operation_id))
         };
         self.as_admin(call, change).await
     }

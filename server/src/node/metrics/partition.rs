@@ -128,6 +128,7 @@ impl PartitionMetrics {
             ("quorate_tiered_pending_bytes", status.pending_bytes as f64),
             ("quorate_tiered_upload_lag_seconds", status.upload_lag(now).as_secs_f64()),
             ("quorate_tiered_failing", flag(!status.error.is_empty())),
+            ("quorate_tiered_damaged", flag(status.damaged)),
         ] {
             gauge!(name, self.labels.iter()).set(value);
         }

@@ -10,6 +10,7 @@ use quorate_proto::ids::NodeId;
 use quorate_proto::internal;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
+use crate::object_store::ObjectStore;
 use crate::session::SessionEvent;
 
 /// The open sessions.
@@ -19,12 +20,14 @@ pub struct ObserverSessions {
     refusals: BTreeMap<NodeId, String>,
     /// Heartbeats report when the client listener is at its connection limit.
     client_connections: ConnectionUsage,
+    /// They also report the ID of the node's object store.
+    store: ObjectStore,
 }
 
 impl ObserverSessions {
     /// Starts without sessions.
-    pub fn new(client_connections: ConnectionUsage) -> Self {
-        Self { queues: BTreeMap::new(), refusals: BTreeMap::new(), client_connections }
+    pub fn new(client_connections: ConnectionUsage, store: ObjectStore) -> Self {
+        Self { queues: BTreeMap::new(), refusals: BTreeMap::new(), client_connections, store }
     }
 
     /// Whether any observer is connected.
@@ -69,6 +72,7 @@ impl ObserverSessions {
     pub fn send(&mut self, to: ObserverTarget, mut message: SessionUp) {
         if let SessionUp::Heartbeat(heartbeat) = &mut message {
             heartbeat.connection_limit_reached = self.client_connections.limit_reached();
+            heartbeat.object_store = self.store.id();
         }
         let message = internal::SessionUp::from(message);
         self.queues.retain(|observer, queue| {

@@ -17,6 +17,7 @@ use super::{DiskMonitor, HostedReplicas, LiveSettings, ObserverSessions, ReadThr
 use crate::node::directory_backup::DirectoryBackup;
 use crate::node::events::ProcessEvent;
 use crate::node::metrics::{LagSample, NodeMetrics};
+use crate::object_store::ObjectStore;
 use crate::read::catch_up::{LatencySum, PublishLoad};
 use crate::tiering::TopicPurger;
 
@@ -31,6 +32,7 @@ pub struct ProcessDuties {
     pub disk: DiskMonitor,
     pub lifecycle: Lifecycle,
     pub directory_backup: DirectoryBackup,
+    pub store: ObjectStore,
     pub purger: TopicPurger,
     pub security: Security,
     pub metrics: NodeMetrics,
@@ -70,7 +72,10 @@ impl ProcessDuties {
                 self.purger.on_directory(directory.clone());
                 self.directory_backup.store(directory);
             }
-            NodeEffect::Settings(settings) => self.settings.apply(&settings, &mut self.read_throttle),
+            NodeEffect::Settings(settings) => {
+                self.store.on_settings(&settings);
+                self.settings.apply(&settings, &mut self.read_throttle);
+            }
             NodeEffect::AccessPolicy(policy) => self.security.set_policy(policy),
             NodeEffect::DiskSpaceChanged(level) => self.disk.set_space_level(level),
             NodeEffect::Ballast(order) => self.disk.update_ballast(order),

@@ -75,6 +75,7 @@ impl PendingRequests {
                 self.offsets.insert(ticket, reply);
                 NodeEvent::Offsets(request)
             }
+            CoreRequest::ObjectsExamined { group, finding } => NodeEvent::ObjectsExamined { group, finding },
             CoreRequest::Resolve { mut resolve, reply } => {
                 resolve.ticket = ticket;
                 self.keys.insert(ticket, reply);

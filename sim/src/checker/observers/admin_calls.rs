@@ -1,7 +1,10 @@
-//! Invariant: an admin call is executed at most once, so a delayed duplicate cannot act on newer state.
+//! Invariant: an admin call is executed at most once, so a delayed duplicate cannot act on newer state. A call
+//! that reuses an operation ID for another request does not succeed.
+
+use std::collections::BTreeMap;
 
 use quorate_consensus::directory::Directory;
-use quorate_proto::ids::OperationId;
+use quorate_proto::ids::{OperationId, Ticket};
 
 use crate::checker::Violation;
 use crate::time::Instant;
@@ -18,4 +21,31 @@ pub fn executes(now: Instant, call: OperationId, directory: &Directory) -> Resul
         return Ok(());
     }
     Err(Violation::new(NAME, now, format!("{call} is executed a second time")))
+}
+
+/// The calls that have been sent, and the request that succeeded under each operation ID.
+#[derive(Debug, Default)]
+pub struct Calls {
+    sent: BTreeMap<Ticket, (OperationId, String)>,
+    succeeded: BTreeMap<OperationId, String>,
+}
+
+impl Calls {
+    /// Notes a call.
+    pub fn sent(&mut self, ticket: Ticket, operation: OperationId, request: String) {
+        self.sent.insert(ticket, (operation, request));
+    }
+
+    /// Checks a successful answer.
+    ///
+    /// # Errors
+    /// Another request has succeeded under the same ID, so one of the two had no effect.
+    pub fn succeeded(&mut self, now: Instant, ticket: Ticket) -> Result<(), Violation> {
+        let Some((operation, request)) = self.sent.remove(&ticket) else { return Ok(()) };
+        let first = self.succeeded.entry(operation).or_insert_with(|| request.clone());
+        if *first == request {
+            return Ok(());
+        }
+        Err(Violation::new(NAME, now, format!("{operation} succeeded for both {first} and {request}")))
+    }
 }

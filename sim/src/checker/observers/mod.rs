@@ -5,4 +5,5 @@ pub mod admin_calls;
 pub mod audit_log;
 pub mod directory_agreement;
 pub mod directory_rebuild;
+pub mod grace_period;
 pub mod placement;

@@ -1,14 +1,20 @@
 //! Admins who change the access policy during the faults, and often try to remove each other (protocol A1, A2).
+//! Some are careless: they reuse an operation ID, or shrink the retention without a plan (W7).
 
 use std::time::Duration;
 
-use quorate_observer_core::observer::event::AdminRequest;
+use quorate_observer_core::observer::event::{AdminRequest, Confirmation};
 use quorate_proto::access::{AclRule, PolicyChange, Principal, ResourcePattern, Right};
+use quorate_proto::control::RetentionChange;
+use quorate_proto::ids::OperationId;
 
 use crate::checker::observers::access_policy::INITIAL_ADMIN;
 use crate::plan::Mode;
 use crate::rng::SimRng;
-use crate::world::{Event, World};
+use crate::world::{Event, World, TOPIC};
+
+/// The operation ID that a careless admin uses for every call.
+const REUSED_ID: OperationId = OperationId(u128::MAX);
 
 /// The workload's state. It has its own random numbers.
 #[derive(Debug)]
@@ -54,6 +60,19 @@ impl World {
         let Some(workload) = self.access.as_mut().filter(|_| self.now < self.plan.stop) else { return };
         let changes: Vec<_> = (0..workload.rng.between(1, 2)).map(|_| workload.next_change()).collect();
         let pause = workload.rng.duration(Duration::from_millis(50), Duration::from_millis(900));
+        let is_careless = workload.rng.per_mille(200);
+        let bytes = workload.rng.per_mille(700).then_some(1);
+        // A lost directory forgets its operation IDs.
+        if is_careless && matches!(self.mode, Mode::Observers | Mode::PowerLoss) {
+            let alter = AdminRequest::AlterTopic {
+                name: TOPIC.to_owned(),
+                change: RetentionChange { bytes: Some(bytes), ..RetentionChange::default() },
+                confirmation: Confirmation::None,
+                operation: OperationId::NONE,
+            };
+            self.send_admin_request(&alter);
+            self.send_admin_request_as(REUSED_ID, &AdminRequest::Access(changes[0].clone()));
+        }
         for change in changes {
             self.send_admin_request(&AdminRequest::Access(change));
         }

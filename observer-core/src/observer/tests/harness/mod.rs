@@ -86,6 +86,7 @@ impl TestCluster {
                 disk_space: DiskSpace::Sufficient,
                 free_bytes: 0,
                 keys_max: 0,
+                object_store: ObjectStoreId::Unknown,
                 promised_keys_held: 0,
                 reports: BTreeMap::new(),
                 cached_directory: bytes::Bytes::new(),
@@ -285,6 +286,7 @@ impl TestCluster {
             disk_space: data.disk_space,
             free_bytes: data.free_bytes,
             key_capacity: data.keys_max,
+            object_store: data.object_store,
             guaranteed_keys_stored: data.promised_keys_held,
             reports: data.reports.values().cloned().collect(),
             ..Heartbeat::default()

@@ -21,6 +21,7 @@ pub struct DataNode {
     pub disk_space: DiskSpace,
     pub free_bytes: u64,
     pub keys_max: u64,
+    pub object_store: ObjectStoreId,
     pub promised_keys_held: u64,
     pub reports: BTreeMap<RaftGroupId, ReplicaReport>,
     /// The node's cached copy of the directory (protocol M5).
