@@ -48,7 +48,8 @@ async fn run(store: ObjectStore, mut directories: watch::Receiver<Bytes>, interv
                 let Ok(()) = changed else { return };
                 let encoded = directories.borrow_and_update().clone();
                 // A cluster that has never used the store has no objects.
-                let directory = Directory::decode(&encoded).ok().filter(|d| d.settings().text(OBJECT_STORE_ID).is_some());
+                let has_store = |directory: &Directory| directory.settings().text(OBJECT_STORE_ID).is_some();
+                let directory = Directory::decode(&encoded).ok().filter(has_store);
                 let newest = directory.iter().flat_map(Directory::purged_topics).collect();
                 if purged != newest {
                     (purged, due) = (newest, Instant::now());
