@@ -65,6 +65,8 @@ pub fn explain(facts: &Facts) -> Explanation {
     let text = render::render(facts, state);
     let since = classify::state_duration(facts, state);
     let leader = facts.leader.as_ref().filter(|_| state.is_serving()).map(|leader| leader.node.clone());
+    let remarks = remarks::remarks(facts);
+    let has_fault = state == Diagnosis::Serving && remarks.iter().any(|remark| remark.runbook.is_some());
     Explanation {
         partition: facts.partition.clone(),
         state,
@@ -74,9 +76,9 @@ pub fn explain(facts: &Facts) -> Explanation {
         what: text.what,
         waits_for: text.waits_for,
         next: text.next,
-        action: text.action,
+        action: if has_fault { "Follow the runbook of each warning.".to_owned() } else { text.action },
         runbook: state.runbook(cause),
-        remarks: remarks::remarks(facts),
+        remarks,
     }
 }
 

@@ -54,6 +54,7 @@ fn paused_expiry_names_the_clock_jump_runbook() {
     let said = explain(&facts);
     let [remark] = said.remarks.as_slice() else { panic!("one remark: {:?}", said.remarks) };
     assert_eq!((said.state, remark.runbook), (Diagnosis::Serving, Some(Runbook::ClockJump)));
+    assert_eq!(said.action, "Follow the runbook of each warning.");
 }
 
 #[test]
