@@ -6,7 +6,7 @@ SEED ?=
 # The simulation mode; by default, all modes in turn. One of: generic, voter-restart, power-loss, one-way-cut, pause,
 # observers, late-winner, tail-loss, disk-rollback, cloned-disk, handoff, repair, joint-consensus, observer-data-loss,
 # disk-full, read-index, corruption, move, rebuild, break-glass, sole-survivor, clock-drift, resume, failovers,
-# recreate-topic, clock-jump, suspend, slow-links, groups, groups-mixed, scaling, tiering.
+# recreate-topic, clock-jump, suspend, slow-links, groups, groups-mixed, scaling, tiering, refusals.
 MODE ?=
 # The number of seeds for `make sim`, and the duration of `make sim-long`.
 SEEDS ?= 10000

@@ -36,7 +36,7 @@ pub use quorate_proto::time::LogTime;
 
 #[doc(inline)]
 pub use crate::core::{
-    config::OnGap,
+    config::{OnGap, OnRefusal},
     consumer_record::ConsumerRecord,
     group::dead_letter::{DeadLetter, DeliveryFailure},
     group::{GroupEvent, PartitionStatus, StallReason},

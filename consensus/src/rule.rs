@@ -41,6 +41,8 @@ pub enum Rule {
     NewSessionFences,
     /// I7: keys of the window that are not in memory are looked up before an entry is applied.
     KeyIndexLookup,
+    /// I7: in a batch that halts keys, no record is stored after a refused one with the same record key.
+    RefusalHaltsKey,
     /// I8: a void is remembered: later copies of the key are refused.
     VoidsRemembered,
     /// I3: a batch beyond the next sequence is refused.

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 
 use quorate_consensus::rule::Rule;
 
-use crate::checker::delivery::{duplicates, key_outcomes, linearizability, ordering};
+use crate::checker::delivery::{duplicates, halted_keys, key_outcomes, linearizability, ordering};
 use crate::checker::durability::{acknowledged, corrupt_replicas, expiry, majority, tiered_records};
 use crate::checker::groups::{commits, delivery, fencing, ownership, resets};
 use crate::checker::leadership::{
@@ -99,6 +99,7 @@ pub const MUTANTS: &[Mutant] = &[
         Mode::Generic,
         &[key_outcomes::NAME, offsets::NAME, duplicates::NAME],
     ),
+    mutant("a record passes a refused one (I7)", Rule::RefusalHaltsKey, Mode::Refusals, &[halted_keys::NAME]),
     mutant("voided key not recorded (I8)", Rule::VoidsRemembered, Mode::Generic, &[key_outcomes::NAME]),
     mutant(
         "an earlier producer session is not fenced (I4)",

@@ -7,9 +7,8 @@ use quorate_proto::refusal::{Reason, Refusal};
 /// What the producer does with later records after it abandons one. A record is abandoned when its delivery timeout
 /// expires, its retries are exhausted, or its whole batch is refused.
 ///
-/// Two kinds of failure never halt the producer. An error from `send` itself reaches the caller before the next record
-/// is sent. A per-record refusal (`KEY_CONFLICT`, `KEY_VOID`, `KEY_TOO_OLD`, `EXPIRED`) arrives when the rest of the
-/// batch is already committed.
+/// An error from `send` itself halts nothing, because it reaches the caller before the next record is sent. For the
+/// refusal of a single record, see [`OnRefusal`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OnGap {
@@ -21,6 +20,19 @@ pub enum OnGap {
     HaltProducer,
     /// Keep sending later records. The log may then lack the abandoned record.
     Continue,
+}
+
+/// What happens to later records after the partition refuses a single one, with `KEY_CONFLICT`, `KEY_VOID`,
+/// `KEY_TOO_OLD` or `EXPIRED`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OnRefusal {
+    /// They are published.
+    #[default]
+    Continue,
+    /// Those with the same record key fail with `REFUSED_UNSAFE`, even in the same batch, until `release_key` is
+    /// called. A batch with an idempotency key or an expiry time is answered before the partition gets the next one.
+    HaltKey,
 }
 
 /// Producer settings.
@@ -45,6 +57,8 @@ pub struct ProducerConfig {
     pub max_in_flight_batches: u8,
     /// What happens to later records after one is abandoned. Default [`OnGap::HaltKey`].
     pub on_gap: OnGap,
+    /// What happens to later records after a single one is refused. Default [`OnRefusal::Continue`].
+    pub on_refusal: OnRefusal,
 }
 
 impl Default for ProducerConfig {
@@ -57,6 +71,7 @@ impl Default for ProducerConfig {
             batch_bytes: 256 << 10,
             max_in_flight_batches: 4,
             on_gap: OnGap::HaltKey,
+            on_refusal: OnRefusal::Continue,
         }
     }
 }

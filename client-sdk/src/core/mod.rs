@@ -27,7 +27,7 @@ pub mod takeover;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use config::{OnGap, ProducerConfig};
+pub use config::{OnGap, OnRefusal, ProducerConfig};
 pub use effect::{DeliveryResult, Effect, RequestTag, StallEvent, Transmit};
 pub use error::{SendError, Unresolved};
 pub use key_outcome::KeyOutcome;

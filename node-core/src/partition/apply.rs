@@ -1,5 +1,7 @@
 //! Applying one committed entry.
 
+use std::collections::BTreeSet;
+
 use quorate_consensus::rule::Rule;
 use quorate_proto::batch::{BatchView, Descriptor, Origin, StoredPrefix, Suppressed};
 use quorate_proto::entry::{BadEntry, EntryView};
@@ -203,8 +205,15 @@ impl Partition {
         new_keys: &mut Vec<KeyItem>,
     ) -> Vec<OutcomeRange> {
         let (mut ranges, mut next, first_key) = (Vec::new(), self.next_offset, new_keys.len());
+        let halts_keys = batch.header().halt_keys && Rule::RefusalHaltsKey.is_enforced();
+        let mut halted = BTreeSet::new();
         for (index, descriptor) in (0u32..).zip(batch.descriptors()) {
-            match self.decide_record(&descriptor, old) {
+            let is_halted = halted.contains(&descriptor.record_key);
+            let decision = if is_halted { Some(SuppressReason::Halted) } else { self.decide_record(&descriptor, old) };
+            if halts_keys && decision.is_some_and(SuppressReason::is_refusal) && !descriptor.record_key.is_none() {
+                halted.insert(descriptor.record_key);
+            }
+            match decision {
                 Some(record_outcome) => push_outcome(&mut ranges, index, record_outcome, false),
                 None => {
                     if !descriptor.key.is_none() {

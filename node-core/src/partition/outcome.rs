@@ -30,6 +30,8 @@ pub(super) enum SuppressReason {
     Void,
     /// The record's `not_after` has passed.
     Expired,
+    /// The batch halts keys, and an earlier record in it with the same record key was refused.
+    Halted,
 }
 
 impl SuppressReason {
@@ -62,6 +64,7 @@ impl SuppressReason {
             Self::TooOld { .. } => Reason::KeyTooOld,
             Self::Void => Reason::KeyVoid,
             Self::Expired => Reason::Expired,
+            Self::Halted => Reason::RefusedUnsafe,
         }
     }
 
@@ -74,6 +77,7 @@ impl SuppressReason {
             Self::Expired => 5,
             Self::ConflictWithin => 6,
             Self::TooOld { evicted: true } => 7,
+            Self::Halted => 8,
         }
     }
 
@@ -86,6 +90,7 @@ impl SuppressReason {
             5 => Some(Self::Expired),
             6 => Some(Self::ConflictWithin),
             7 => Some(Self::TooOld { evicted: true }),
+            8 => Some(Self::Halted),
             _ => None,
         }
     }
@@ -234,6 +239,10 @@ fn record_refusal(index: u32, outcome: SuppressReason, with_batch: bool, full: b
         SuppressReason::Void => (
             "the idempotency key was declared void".to_owned(),
             "resend the message with a new idempotency key if it is still needed",
+        ),
+        SuppressReason::Halted => (
+            "an earlier record of the batch has the same record key and was refused".to_owned(),
+            "correct or drop the refused record, then send this one again",
         ),
         SuppressReason::Expired | SuppressReason::Duplicate(_) => (
             "the record expired: log time is past its `not_after`".to_owned(),

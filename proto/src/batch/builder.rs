@@ -26,6 +26,8 @@ pub struct BatchOptions {
     pub priority: Priority,
     /// If any record is refused, none is stored.
     pub all_or_nothing: bool,
+    /// If a record is refused, so are the later records of this batch with its record key.
+    pub halt_keys: bool,
     /// Schema of the payloads.
     pub schema: SchemaId,
     /// Trace parent.
@@ -124,6 +126,7 @@ impl BatchBuilder {
             count: len_u32(self.count()),
             priority: self.options.priority,
             all_or_nothing: self.options.all_or_nothing,
+            halt_keys: self.options.halt_keys,
             codec,
             base_time: self.base_time,
             identity,

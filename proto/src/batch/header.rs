@@ -47,6 +47,7 @@ mod at {
 const PRIORITY_MASK: u16 = 0b11;
 const ALL_OR_NOTHING: u16 = 1 << 2;
 const TRANSACTION: u16 = 1 << 3;
+const HALT_KEYS: u16 = 1 << 5;
 /// Bits 3 to 7. Like the extension bytes, they are for conditions that only a server acts on.
 const EXTENSION_BITS: u16 = 0b1111_1000;
 
@@ -215,6 +216,8 @@ pub struct BatchHeader {
     pub priority: Priority,
     /// If any record is refused, none is stored.
     pub all_or_nothing: bool,
+    /// If a record is refused, so are the later records of this batch with its record key.
+    pub halt_keys: bool,
     /// How the records are compressed.
     pub codec: Codec,
     /// The timestamp that the records' timestamps are relative to.
@@ -252,12 +255,13 @@ impl BatchHeader {
     pub(super) fn write(&self, out: &mut [u8]) {
         let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
         let all_or_nothing = if self.all_or_nothing { ALL_OR_NOTHING } else { 0 };
+        let halt_keys = if self.halt_keys { HALT_KEYS } else { 0 };
         put(0, &BATCH_MAGIC);
         put(at::VERSION, &BATCH_VERSION.to_le_bytes());
         put(at::HEADER_LEN, &(HEADER_LEN as u16).to_le_bytes());
         put(at::LENGTH, &self.length.to_le_bytes());
         put(at::COUNT, &self.count.to_le_bytes());
-        put(at::ATTRIBUTES, &(u16::from(self.priority.number()) | all_or_nothing).to_le_bytes());
+        put(at::ATTRIBUTES, &(u16::from(self.priority.number()) | all_or_nothing | halt_keys).to_le_bytes());
         put(at::CODEC, &[self.codec.number()]);
         put(at::BASE_TIME, &self.base_time.0.to_le_bytes());
         put(at::PRODUCER, &self.identity.producer.to_bytes());
@@ -309,6 +313,7 @@ impl BatchHeader {
             priority: Priority::from_number((attributes & PRIORITY_MASK) as u8)
                 .ok_or(BadBatch::Malformed("unknown priority"))?,
             all_or_nothing: attributes & ALL_OR_NOTHING != 0,
+            halt_keys: attributes & HALT_KEYS != 0,
             codec: Codec::from_number(bytes[at::CODEC])?,
             base_time: ClientTime(i64_at(bytes, at::BASE_TIME)),
             identity: BatchIdentity {
@@ -369,13 +374,13 @@ fn reserved(bytes: &[u8], attributes: u16) -> Result<(), BadBatch> {
     Ok(())
 }
 
-/// Rejects extensions. A server that ignored one would store the batch without checking its condition.
+/// Rejects unknown extensions. A server that ignored one would store the batch without checking its condition.
 fn no_extensions(bytes: &[u8]) -> Result<(), BadBatch> {
     let attributes = u16_at(bytes, at::ATTRIBUTES);
     if attributes & TRANSACTION != 0 {
         return Err(BadBatch::Unsupported("a transaction"));
     }
-    if attributes & EXTENSION_BITS != 0 {
+    if attributes & EXTENSION_BITS & !HALT_KEYS != 0 {
         return Err(BadBatch::Unsupported("an attribute of this batch"));
     }
     if bytes[at::EXTENSIONS..HEADER_LEN].iter().any(|byte| *byte != 0) {

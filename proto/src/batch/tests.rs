@@ -57,11 +57,12 @@ fn any_record() -> impl Strategy<Value = Record> {
 fn any_options() -> impl Strategy<Value = BatchOptions> {
     let codec = prop_oneof![Just(Codec::None), Just(Codec::Lz4), Just(Codec::Zstd)];
     let priority = prop_oneof![Just(Priority::Low), Just(Priority::Normal), Just(Priority::Core)];
-    (codec, priority, any::<bool>(), any::<u32>(), any::<(u128, u64, u8)>()).prop_map(
-        |(codec, priority, all_or_nothing, schema, (trace_id, span_id, flags))| BatchOptions {
+    (codec, priority, any::<(bool, bool)>(), any::<u32>(), any::<(u128, u64, u8)>()).prop_map(
+        |(codec, priority, (all_or_nothing, halt_keys), schema, (trace_id, span_id, flags))| BatchOptions {
             codec,
             priority,
             all_or_nothing,
+            halt_keys,
             schema: SchemaId(schema),
             trace: TraceParent { trace_id, span_id, flags },
         },
@@ -87,6 +88,7 @@ proptest! {
         prop_assert_eq!(header.identity, identity());
         prop_assert_eq!(header.end_sequence(), Sequence(40 + records.len() as u64));
         prop_assert_eq!((header.priority, header.all_or_nothing), (options.priority, options.all_or_nothing));
+        prop_assert_eq!(header.halt_keys, options.halt_keys);
         prop_assert_eq!((header.schema, header.trace), (options.schema, options.trace));
         let read: Vec<Record> = view.records().unwrap().collect::<Result<_, _>>().unwrap();
         prop_assert_eq!(&read, &records);
@@ -262,7 +264,7 @@ fn reserved_features_are_refused_by_name() {
 #[test]
 fn a_consumer_ignores_exactly_the_extensions_that_a_publish_may_not_use() {
     let batch = batch_of(&[record(b"x")], BatchOptions::default());
-    let extensions = (3..8).map(|bit| (20, 1 << bit)).chain((113..HEADER_LEN).map(|at| (at, 0xff)));
+    let extensions = [3, 4, 6, 7].into_iter().map(|bit| (20, 1 << bit)).chain((113..HEADER_LEN).map(|at| (at, 0xff)));
     let others = [(21, 1), (23, 1), (68, 1), (84, 1), (87, 1)];
     for (at, byte) in extensions.chain(others) {
         let changed = with_field(&batch, at, &[byte]);

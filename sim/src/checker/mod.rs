@@ -91,6 +91,8 @@ pub struct Checkers {
     pub corrupt_replicas: corrupt_replicas::CorruptReplicas,
     /// Reads of end offsets.
     pub read_history: linearizability::History,
+    /// Records that were sent behind a refused one.
+    pub halted_keys: delivery::halted_keys::HaltedKeys,
     /// Reported key outcomes.
     pub key_outcomes: key_outcomes::KeyOutcomes,
     /// The objects of a tiered topic.

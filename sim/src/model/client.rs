@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_client::core::effect::{DeliveryResult, Effect};
 use quorate_client::core::producer::ProducerCore;
 use quorate_client::core::routes::TopicRoutes;
-use quorate_client::core::{OnGap, ProducerConfig, ProducerIdentity, Record, SourceProgress};
+use quorate_client::core::{OnGap, OnRefusal, ProducerConfig, ProducerIdentity, Record, SourceProgress};
 use quorate_proto::batch::BatchOptions;
 use quorate_proto::ids::{NodeId, Offset, PartitionNo, ProducerId, RaftGroupId, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
@@ -22,6 +22,9 @@ const KEYS: u64 = 8;
 
 /// Delivery timeout of a named producer. Many failovers take longer, so the application often restarts.
 const NAMED_DELIVERY_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// Share of the records that have expired when they are sent, per mille, if the producer halts on refusals.
+const EXPIRED_PER_MILLE: u64 = 40;
 
 /// A record that the application sent.
 #[derive(Clone, Debug)]
@@ -47,6 +50,10 @@ pub struct Client {
     pub batch_bytes: u32,
     /// Its delivery timeout, if not the default.
     pub delivery_timeout: Option<Duration>,
+    /// Its producer's policy for refused records.
+    pub on_refusal: OnRefusal,
+    /// Values that were sent after their expiry time, so that the partition refuses them.
+    pub expired: BTreeSet<Bytes>,
     /// Number of most recent records that may be replayed or looked up.
     pub recent: usize,
     /// The producer core, once the topic's routes are known.
@@ -123,6 +130,8 @@ impl Client {
             wall_offset_us: 0,
             batch_bytes: 1 << 10,
             delivery_timeout: None,
+            on_refusal: OnRefusal::Continue,
+            expired: BTreeSet::new(),
             recent: RECENT,
             producer: None,
             replay_producer: None,
@@ -191,7 +200,7 @@ impl Client {
         let usual = ProducerConfig { batch_bytes: self.batch_bytes, on_gap, ..ProducerConfig::default() };
         let deadline =
             if self.named { NAMED_DELIVERY_TIMEOUT } else { self.delivery_timeout.unwrap_or(usual.delivery_timeout) };
-        let config = ProducerConfig { delivery_timeout: deadline, ..usual };
+        let config = ProducerConfig { delivery_timeout: deadline, on_refusal: self.on_refusal, ..usual };
         ProducerCore::new(config, BatchOptions::default(), routes, identity, rng.next_u64())
     }
 
@@ -241,6 +250,9 @@ impl Client {
         if let Some(key) = idempotency_key {
             record = record.idempotency_key(key.clone()).key_created_at(*created_at);
         }
+        if self.expired.contains(value) {
+            record = record.not_after(LogTime(1));
+        }
         if self.named {
             record = record.position(index as u64);
         }
@@ -252,6 +264,13 @@ impl Client {
     pub fn content(&self, value: &Bytes) -> Option<(u64, Bytes, Bytes)> {
         let index = self.sent.iter().rposition(|sent| sent.value == *value)?;
         Some((index as u64, record_key(value).into(), value.clone()))
+    }
+
+    /// Returns the values with the same record key that were sent after this one, so far.
+    #[must_use]
+    pub fn sent_after(&self, value: &Bytes) -> Vec<Bytes> {
+        let later = self.sent.iter().rev().map(|sent| &sent.value).take_while(|later| *later != value);
+        later.filter(|later| record_key(later) == record_key(value)).cloned().collect()
     }
 
     /// Sends one new record.
@@ -268,6 +287,10 @@ impl Client {
         let keyed = rng.per_mille(500) | ahead.is_some() | self.delivery_timeout.is_some();
         let idempotency_key = keyed.then(|| Bytes::from(format!("id-{key}-{sequence}")));
         *sequence += 1;
+        // A record with an idempotency key could be replayed without its expiry time.
+        if self.on_refusal == OnRefusal::HaltKey && !keyed && rng.per_mille(EXPIRED_PER_MILLE) {
+            self.expired.insert(value.clone());
+        }
         let index = self.sent.len();
         self.first_sent_at.insert(value.clone(), now);
         if let Some((topic, _)) = self.topics.last() {

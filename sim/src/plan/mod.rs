@@ -28,6 +28,7 @@ pub mod quiet;
 mod read_index;
 mod rebuild;
 mod recreate_topic;
+mod refusals;
 mod repair;
 mod replica_move;
 mod resume;
@@ -46,6 +47,7 @@ use std::time::Duration;
 pub use consumers::{Consumers, Exit, GroupAction, GroupOperation};
 pub(crate) use failovers::IN_FLIGHT;
 pub use fault::{Fault, JointFailure, ScalingOperation, Target};
+use quorate_client::core::OnRefusal;
 use quorate_consensus::replica::ObserverLoss;
 pub use tiering::Tiering;
 
@@ -119,6 +121,8 @@ pub enum Mode {
     Scaling,
     /// A tiered topic runs in the scenario of another mode, while the object store fails.
     Tiering,
+    /// Single records are refused, and the producer halts their record keys.
+    Refusals,
     /// Hours without faults. Not part of the rotation; selected by `--quiet`.
     Quiet,
     /// Clocks drift beyond their bound. Invariants that need no clock must still hold.
@@ -129,7 +133,7 @@ type Draw = fn(&mut SimRng) -> Plan;
 
 impl Mode {
     /// All modes that inject faults. The order determines which mode a seed runs.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 33] = [
         Self::Generic,
         Self::VoterRestart,
         Self::PowerLoss,
@@ -162,6 +166,7 @@ impl Mode {
         Self::GroupsMixed,
         Self::Scaling,
         Self::Tiering,
+        Self::Refusals,
     ];
 
     /// Returns the mode's name, its plan generator and its required coverage.
@@ -204,6 +209,7 @@ impl Mode {
             Self::GroupsMixed => ("groups-mixed", groups_mixed::draw, groups_mixed::REQUIRED_COVERAGE),
             Self::Scaling => ("scaling", scaling::draw, scaling::REQUIRED_COVERAGE),
             Self::Tiering => ("tiering", tiering::draw, tiering::REQUIRED_COVERAGE),
+            Self::Refusals => ("refusals", refusals::draw, refusals::REQUIRED_COVERAGE),
             Self::Quiet => ("quiet", |_| quiet::plan(Duration::from_secs(60), quiet::BackgroundLoad::None), &[]),
             Self::ClockDrift => ("clock-drift", clock_drift::draw, clock_drift::REQUIRED_COVERAGE),
         }
@@ -266,6 +272,8 @@ pub struct Plan {
     pub named: bool,
     /// The application's delivery timeout, if not the SDK's default.
     pub delivery_timeout: Option<Duration>,
+    /// The producer's policy for refused records. If it halts, the application also sends records that have expired.
+    pub on_refusal: OnRefusal,
     /// The consumer groups, if the run has any.
     pub consumers: Option<Consumers>,
     /// The settings of tiered storage, if the topic uses it.
@@ -324,6 +332,7 @@ impl Plan {
             spare: false,
             named: false,
             delivery_timeout: None,
+            on_refusal: OnRefusal::Continue,
             consumers: None,
             tiering: None,
             scenario: None,

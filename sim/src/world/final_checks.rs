@@ -93,6 +93,7 @@ impl World {
             checkers.acknowledged.check(now, group, &log),
             duplicates::check(now, group, &log, &client.refused),
             checkers.key_outcomes.check(now, group, &log),
+            checkers.halted_keys.check(now, group, &log, &client.raced),
             ordering::check(now, group, &log, &client.raced),
             checkers.read_history.check(now, group, self.first_offset(), &log, append),
         ];

@@ -190,6 +190,7 @@ impl World {
         let observers = OBSERVERS.map(|id| (id, ObserverNode::new(id, clock())));
         let mut client = Client::new(clock());
         (client.batch_bytes, client.delivery_timeout) = (plan.batch_bytes, plan.delivery_timeout);
+        client.on_refusal = plan.on_refusal;
         let mut nodes = BTreeMap::from(nodes);
         if plan.spare {
             nodes.insert(SPARE, DataNode { observer_loss: plan.observer_loss, ..DataNode::new(SPARE, clock()) });

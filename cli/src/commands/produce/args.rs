@@ -70,8 +70,7 @@ pub struct ProduceArgs {
     /// Header for every record; may be repeated
     #[arg(long = "header", short = 'H', value_name = "NAME=VALUE", value_parser = parse_header)]
     pub headers: Vec<(String, String)>,
-    /// Publish later rows after a refused row, and continue with other record keys after a timeout. Faster if many rows
-    /// share a record key
+    /// Publish later rows after a refused row, and continue with other record keys after a timeout
     #[arg(long, conflicts_with = "producer")]
     pub keep_going: bool,
     /// Producer name. If the command is killed and run again on the same input, it resumes after the last committed

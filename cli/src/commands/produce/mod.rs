@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_client::{OnGap, Producer, ResumePoint};
+use quorate_client::{OnGap, OnRefusal, Producer, ResumePoint};
 
 use crate::support::connect::application_client;
 use crate::support::error::{CliError, Exit};
@@ -69,6 +69,10 @@ pub async fn run(args: ProduceArgs, global: &GlobalArgs, output: &Output) -> Res
 async fn connect(args: &ProduceArgs, global: &GlobalArgs) -> Result<(Producer, Option<ResumePoint>), CliError> {
     let on_gap = if args.keep_going { OnGap::HaltKey } else { OnGap::HaltProducer };
     let mut builder = application_client(global).await?.producer(args.topic.as_str()).on_gap(on_gap);
+    // The rows of a named producer have no idempotency key and no expiry time, so none is refused alone.
+    if !args.keep_going && args.producer.is_none() {
+        builder = builder.on_refusal(OnRefusal::HaltKey);
+    }
     if let Some(left) = global.time_left() {
         builder = builder.delivery_timeout(left.clamp(RECORD_LIMITS.0, RECORD_LIMITS.1));
     }

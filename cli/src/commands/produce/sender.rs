@@ -1,10 +1,9 @@
 //! Publishes rows in input order, with many in flight. No row overtakes a failed row of the same record key.
 //!
-//! The SDK halts after a record that it abandons. It cannot halt after a record that the log refuses individually
-//! (`KEY_CONFLICT`, `EXPIRED` …), because the rest of that batch is committed by then. So a row that the log could
-//! refuse stays the only one of its record key in flight.
+//! The SDK halts after a record that it abandons, and halts the record key of one that the log refuses. This file does
+//! the same for the rows that fail before the SDK has accepted them.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::future::Future;
 use std::time::Duration;
 
@@ -44,15 +43,12 @@ pub struct Sender {
     /// What earlier runs under the producer's name have committed.
     resumed: Option<ResumePoint>,
     keep_going: bool,
-    /// The log may refuse single rows, so each record key has at most one row in flight.
-    one_per_key: bool,
     expiry: Option<Expiry>,
     /// Time between two rows under `--rate`.
     interval: Duration,
     /// Earliest time for the next row.
     due: Instant,
     in_flight: FuturesUnordered<BoxFuture<'static, Answer>>,
-    keys_in_flight: HashSet<Bytes>,
     /// The line of the first failed row of each record key.
     failed_keys: HashMap<Bytes, u64>,
     started: Instant,
@@ -61,16 +57,13 @@ pub struct Sender {
 
 impl Sender {
     pub fn new(args: &ProduceArgs, resumed: Option<ResumePoint>, summary: Summary) -> Self {
-        let refusable = args.idempotency_field.is_some() || args.not_after.is_some();
         Self {
             resumed,
             keep_going: args.keep_going,
-            one_per_key: refusable && !args.keep_going,
             expiry: args.not_after,
             interval: args.rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(1.0 / rate)),
             due: Instant::now(),
             in_flight: FuturesUnordered::new(),
-            keys_in_flight: HashSet::new(),
             failed_keys: HashMap::new(),
             started: Instant::now(),
             summary,
@@ -89,7 +82,7 @@ impl Sender {
         loop {
             self.check_halted()?;
             queued = queued.filter(|row| !self.follows_failure(row));
-            let ready = queued.as_ref().filter(|row| self.may_send(row));
+            let ready = queued.as_ref().filter(|_| self.in_flight.len() < IN_FLIGHT_MAX);
             tokio::select! {
                 biased;
                 why = &mut stop => return Err(why),
@@ -136,15 +129,15 @@ impl Sender {
 
     /// Fails the row if an earlier row of its record key has failed.
     fn follows_failure(&mut self, row: &Queued) -> bool {
-        let Some(earlier) = row.record.record_key().and_then(|key| self.failed_keys.get(key)) else { return false };
-        let why = format!("line {earlier} has the same record key and failed (--keep-going publishes later rows)");
+        let Some(why) = self.earlier_failure(row.line, row.record.record_key()) else { return false };
         self.summary.not_sent(row.line, Some(Reason::RefusedUnsafe), &why);
         true
     }
 
-    fn may_send(&self, row: &Queued) -> bool {
-        self.in_flight.len() < IN_FLIGHT_MAX
-            && row.record.record_key().is_none_or(|key| !self.keys_in_flight.contains(key))
+    /// Names the row before `line` that has this record key and has failed.
+    fn earlier_failure(&self, line: u64, key: Option<&Bytes>) -> Option<String> {
+        let earlier = self.failed_keys.get(key?).filter(|earlier| **earlier < line)?;
+        Some(format!("line {earlier} has the same record key and failed (--keep-going publishes later rows)"))
     }
 
     fn sent(&mut self, row: &Queued, sent: Result<DeliveryFuture, SendError>) -> Result<(), String> {
@@ -157,18 +150,19 @@ impl Sender {
             }
         };
         self.due = self.due.max(now - RATE_SLACK) + self.interval;
-        self.keys_in_flight.extend(key.clone().filter(|_| self.one_per_key));
         self.summary.sent(line, row.record.value().len());
         self.in_flight.push(pending.map(move |outcome| Answer { line, key, latency: now.elapsed(), outcome }).boxed());
         Ok(())
     }
 
     fn answered(&mut self, Answer { line, key, latency, outcome }: Answer) {
+        let Err(error) = &outcome else { return self.summary.outcome(line, latency, outcome) };
+        if error.reason() == Reason::RefusedUnsafe {
+            let why = self.earlier_failure(line, key.as_ref());
+            return self.summary.halted_row(line, why.as_deref().unwrap_or("an earlier row was not acknowledged"));
+        }
         if let Some(key) = key {
-            self.keys_in_flight.remove(&key);
-            if outcome.is_err() {
-                self.block_key(line, key);
-            }
+            self.block_key(line, key);
         }
         self.summary.outcome(line, latency, outcome);
     }
@@ -191,7 +185,8 @@ impl Sender {
 
     fn block_key(&mut self, line: u64, key: Bytes) {
         if !self.keep_going {
-            self.failed_keys.entry(key).or_insert(line);
+            let first = self.failed_keys.entry(key).or_insert(line);
+            *first = line.min(*first);
         }
     }
 

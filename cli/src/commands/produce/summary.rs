@@ -83,6 +83,12 @@ impl Summary {
         self.record_failure(line, reason, format!("not published: {why}"));
     }
 
+    /// A row that was handed to the producer failed because an earlier one had.
+    pub fn halted_row(&mut self, line: u64, why: &str) {
+        self.failed += 1;
+        self.record_failure(line, Some(Reason::RefusedUnsafe), format!("not published: {why}"));
+    }
+
     /// A row that an earlier run settled.
     pub fn already_published(&mut self, line: u64) {
         self.take(line);
@@ -139,10 +145,6 @@ impl Summary {
                     {
                         self.print(line, &format!("no answer; its outcome is resolved at the end: {record}"));
                         self.unanswered.push((line, record));
-                    }
-                    error if error.reason() == Reason::RefusedUnsafe => {
-                        let message = "not published: an earlier row was not acknowledged".to_owned();
-                        self.record_failure(line, Some(error.reason()), message);
                     }
                     error => self.record_failure(line, Some(error.reason()), error.to_string()),
                 }

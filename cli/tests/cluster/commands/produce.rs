@@ -76,6 +76,27 @@ fn no_row_overtakes_a_failed_row_of_its_key() {
 }
 
 #[test]
+fn rows_of_one_key_share_batches_and_stop_at_a_refused_one() {
+    create("pipelined", 1);
+    let csv = "produce pipelined --format csv --key-field 1 --idempotency-field 2 --output json";
+    feed(csv, "a,3000,first\n").ok();
+    let row = |number: u32| format!("{},{number}\n", if number % 100 == 1 { "b" } else { "a" });
+    let rows: String = (1..=6_000).map(row).collect();
+    let kept: String = (1..=6_000).filter(|number| *number < 3_000 || number % 100 == 1).map(row).collect();
+    // The second run is a resend. It stops the key at the same row.
+    for duplicates in [0, 3_029] {
+        let done = feed(csv, rows.clone());
+        assert_fails(&done, 1, "line 3000: KEY_CONFLICT");
+        let summary = done.json();
+        assert_eq!(["committed", "duplicates", "failed"].map(|count| &summary[count]), [3_029, duplicates, 2_971]);
+        assert_eq!(read("pipelined"), format!("a,3000,first\n{kept}"));
+    }
+    let mut log_times = records("pipelined");
+    log_times.dedup_by_key(|record| record["log_time_us"].as_i64().expect("a time"));
+    assert!(log_times.len() < 2_000, "{} entries for 3 030 rows", log_times.len());
+}
+
+#[test]
 fn an_open_pipe_delays_neither_refusals_nor_the_measured_latency() {
     create("open", 1);
     feed("produce open --idempotency-key K", "a").ok();

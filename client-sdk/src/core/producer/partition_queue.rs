@@ -50,6 +50,8 @@ pub(super) struct InFlightBatch<T> {
     pub(super) attempt: u8,
     pub(super) base_sequence: Sequence,
     pub(super) records: Vec<QueuedRecord<T>>,
+    /// The partition may refuse a record of it that later batches must not pass, so none is formed before the receipt.
+    pub(super) is_barrier: bool,
     /// Number of leading records that already have an outcome.
     pub(super) completed: usize,
     pub(super) encoded: Bytes,
@@ -195,7 +197,8 @@ impl<T> PartitionQueue<T> {
     /// Returns true if records are queued and the window has space for another batch.
     fn can_form_batch(&self, shared: &ProducerState) -> bool {
         let max_in_flight = if self.epoch_established { usize::from(shared.config.max_in_flight_batches) } else { 1 };
-        !self.queue.is_empty() && self.window.len() < max_in_flight
+        let is_blocked = self.window.back().is_some_and(|batch| batch.is_barrier);
+        !self.queue.is_empty() && self.window.len() < max_in_flight && !is_blocked
     }
 
     fn form_batch(&mut self, now: BootTime, shared: &mut ProducerState) {
@@ -205,7 +208,9 @@ impl<T> PartitionQueue<T> {
         }
         let records = self.take_for_batch(shared);
         let priority = records.first().map(|first| first.record.priority).unwrap_or_default();
-        let mut builder = BatchBuilder::new(BatchOptions { priority, ..shared.options });
+        let halt_keys = shared.halts_on_refusal()
+            && records.iter().any(|queued| queued.record.may_be_refused() && queued.record.record_key().is_some());
+        let mut builder = BatchBuilder::new(BatchOptions { priority, halt_keys, ..shared.options });
         builder.reserve(records.len(), records.iter().map(|queued| queued.size as usize).sum());
         for queued in &records {
             builder.push(&queued.record.content).expect("records were validated in `send`, and batches are small");
@@ -217,6 +222,7 @@ impl<T> PartitionQueue<T> {
             serial: shared.next_serial,
             attempt: 0,
             base_sequence: self.next_sequence,
+            is_barrier: halt_keys,
             completed: 0,
             encoded: builder.finish(identity),
             sent_to: None,

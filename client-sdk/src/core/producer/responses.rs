@@ -45,11 +45,12 @@ impl<T> PartitionQueue<T> {
         }
         let mut next = answer.base_offset;
         let mut exceptions = answer.exceptions.into_iter().peekable();
+        let mut has_halted = false;
         for (at, queued) in batch.records.into_iter().enumerate() {
             let exception = exceptions.next_if(|(index, _)| *index == at).map(|(_, kind)| kind);
             let outcome = match exception {
                 // The partition no longer has the per-record results, so this record may have been refused.
-                None if answer.results_evicted && queued.record.may_be_refused() => {
+                None if answer.results_evicted && (queued.record.may_be_refused() || batch.is_barrier) => {
                     let sequence = Sequence(batch.base_sequence.0 + at as u64);
                     let what = "the batch was applied, but the partition no longer knows which records it refused";
                     let refusal = Refusal::new(Reason::Deadline, what, self.subject(shared), "");
@@ -77,8 +78,15 @@ impl<T> PartitionQueue<T> {
                 duplicate_of: duplicate,
             });
             if let Some(token) = queued.token {
+                if let Some(key) = queued.record.record_key().filter(|_| batch.is_barrier && outcome.is_err()) {
+                    shared.halted.insert(key);
+                    has_halted = true;
+                }
                 shared.complete(token, queued.size, outcome, out);
             }
+        }
+        if has_halted {
+            self.fail_halted(shared, out);
         }
     }
 

@@ -13,7 +13,7 @@ use quorate_proto::time::BootTime;
 
 use super::links::Links;
 use crate::core::backoff::Jitter;
-use crate::core::config::{OnGap, ProducerConfig};
+use crate::core::config::{OnGap, OnRefusal, ProducerConfig};
 use crate::core::effect::{DeliveryResult, Effect, StallEvent};
 use crate::core::receipt::ProducerStats;
 use crate::core::takeover::ProducerIdentity;
@@ -63,6 +63,11 @@ impl HaltedKeys {
         self.all || (!self.keys.is_empty() && key.is_some_and(|key| self.keys.contains(&record_key_hash(key))))
     }
 
+    pub(super) fn insert(&mut self, key: &Bytes) {
+        self.keys.insert(record_key_hash(key));
+        self.all |= self.keys.len() > HALTED_KEYS_MAX;
+    }
+
     pub(super) fn release(&mut self, key: &Bytes) {
         self.keys.remove(&record_key_hash(key));
     }
@@ -101,18 +106,20 @@ impl ProducerState {
         match (self.config.on_gap, key) {
             (OnGap::Continue, _) | (OnGap::HaltKey, None) => {}
             (OnGap::HaltProducer, _) => self.halted.all = true,
-            (OnGap::HaltKey, Some(key)) => {
-                self.halted.keys.insert(record_key_hash(key));
-                self.halted.all |= self.halted.keys.len() > HALTED_KEYS_MAX;
-            }
+            (OnGap::HaltKey, Some(key)) => self.halted.insert(key),
         }
+    }
+
+    /// Whether no record may pass a refused one with the same record key.
+    pub(super) fn halts_on_refusal(&self) -> bool {
+        self.config.on_refusal == OnRefusal::HaltKey
     }
 
     pub(super) fn halted_refusal(&self) -> Refusal {
         let (what, action) = if self.halted.all {
             ("not sent, because an earlier record of this producer was abandoned", "call `release_all`")
         } else {
-            ("not sent, because an earlier record with the same key was abandoned", "call `release_key`")
+            ("not sent, because an earlier record with the same key was abandoned or refused", "call `release_key`")
         };
         let action = format!("resolve the earlier record, then {action}");
         Refusal::new(Reason::RefusedUnsafe, what, &*self.topic, action)

@@ -1,6 +1,6 @@
-//! Tests of the `OnGap` policies.
+//! Tests of the `OnGap` and `OnRefusal` policies.
 
-use super::super::OnGap;
+use super::super::{OnGap, OnRefusal};
 use super::*;
 
 fn with(on_gap: OnGap) -> Harness {
@@ -141,4 +141,58 @@ fn a_record_abandoned_as_unreachable_halts_its_key() {
     harness.poll();
     assert!(harness.sent().is_empty());
     assert_eq!(harness.outcome(later).expect("ended").expect_err("not sent").reason(), Reason::RefusedUnsafe);
+}
+
+/// Sends a batch with a record that may be refused, and queues one with its record key and one with another.
+fn behind_a_refusable_record() -> (Harness, Transmit, u64) {
+    let config = ProducerConfig { on_refusal: OnRefusal::HaltKey, ..ProducerConfig::default() };
+    let mut harness = Harness::established(config);
+    harness.send_record(Record::new("refusable").key("k").idempotency_key("id"));
+    harness.send("k", "same batch");
+    harness.poll();
+    let batch = harness.sent().remove(0);
+    assert!(BatchView::parse(batch.batch.clone()).expect("valid").header().halt_keys);
+    let same = harness.send("k", "same key");
+    harness.send("other", "other key");
+    harness.poll();
+    assert!(harness.sent().is_empty(), "a later batch could pass the refused record");
+    (harness, batch, same)
+}
+
+#[test]
+fn no_record_passes_a_refused_one_of_its_key_across_a_failover() {
+    let (mut harness, _, same) = behind_a_refusable_record();
+    harness.route(2, 2);
+    harness.link_up(2);
+    let resent = harness.sent();
+    assert_eq!(resent.iter().map(values).collect::<Vec<_>>(), [["refusable", "same batch"]]);
+    let refused = |index, reason| v1::RecordException {
+        index,
+        kind: Some(v1::record_exception::Kind::Refused(refusal(reason).into())),
+    };
+    let exceptions = vec![refused(0, Reason::KeyConflict), refused(1, Reason::RefusedUnsafe)];
+    harness.respond(&resent[0], Ok(v1::Receipt { exceptions, ..receipt(1) }));
+    assert_eq!(values(&harness.sent()[0]), ["other key"]);
+    assert_eq!(harness.outcomes[&same].clone().expect_err("halted").reason(), Reason::RefusedUnsafe);
+
+    harness.core.release_key(&"k".into());
+    harness.send("k", "released");
+    harness.poll();
+    assert_eq!(values(&harness.sent()[0]), ["released"]);
+}
+
+#[test]
+fn a_receipt_without_results_halts_the_keys_that_may_have_been_refused() {
+    let (mut harness, batch, same) = behind_a_refusable_record();
+    harness.respond(&batch, Ok(v1::Receipt { duplicate_batch: true, ..receipt(0) }));
+    assert_eq!(values(&harness.sent()[0]), ["other key"]);
+    let is_definite = |token| harness.outcomes[&token].clone().expect_err("no receipt").is_definite();
+    assert_eq!([same - 2, same - 1, same].map(is_definite), [false, false, true]);
+}
+
+#[test]
+fn an_accepted_record_halts_nothing() {
+    let (mut harness, batch, _) = behind_a_refusable_record();
+    harness.respond(&batch, Ok(receipt(1)));
+    assert_eq!(values(&harness.sent()[0]), ["same key", "other key"]);
 }

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use super::buffer::{Buffer, Full};
 use super::driver::{Command, Driver, Mailbox, Outcome, Rejection};
 use super::resume::{take_over, ResumePoint, TopicTakeover};
-use crate::core::config::{OnGap, ProducerConfig};
+use crate::core::config::{OnGap, OnRefusal, ProducerConfig};
 use crate::core::error;
 use crate::core::key_outcome::KeyOutcome;
 use crate::core::producer::ProducerCore;
@@ -100,6 +100,13 @@ impl ProducerBuilder {
         self
     }
 
+    /// Sets what happens to later records after the partition refuses a single one. Default [`OnRefusal::Continue`].
+    #[must_use]
+    pub fn on_refusal(mut self, policy: OnRefusal) -> Self {
+        self.config.on_refusal = policy;
+        self
+    }
+
     /// Sets the maximum size of a batch. Default 256 KiB; range 1 KiB to 1 MiB.
     #[must_use]
     pub fn batch_bytes(mut self, bytes: u32) -> Self {
@@ -128,7 +135,8 @@ impl ProducerBuilder {
     ///
     /// # Errors
     /// - `UNKNOWN_TOPIC`.
-    /// - `INVALID_ARGUMENT`: a setting is out of range, or a named producer has another [`Self::on_gap`] policy.
+    /// - `INVALID_ARGUMENT`: a setting is out of range, or a named producer has another [`Self::on_gap`] policy. Or
+    ///   [`OnRefusal::HaltKey`] is combined with a name or with [`OnGap::Continue`].
     /// - `PRODUCER_FENCED`: a newer process has taken over the name.
     /// - For a named producer, the latest refusal from a partition that has no leader.
     pub async fn build(mut self) -> Result<Producer, Refusal> {
@@ -141,6 +149,12 @@ impl ProducerBuilder {
                 return Err(Refusal::new(Reason::InvalidArgument, what, format!("producer {name}"), action));
             }
         };
+        // A named producer would skip the halted records when it resumes. An abandoned record may have been refused.
+        let lets_records_pass = self.name.is_some() || self.config.on_gap == OnGap::Continue;
+        if self.config.on_refusal == OnRefusal::HaltKey && lets_records_pass {
+            let what = "`OnRefusal::HaltKey` cannot be combined with a name or with `OnGap::Continue`";
+            return Err(Refusal::new(Reason::InvalidArgument, what, self.topic, "remove one of the settings"));
+        }
         self.config.validate()?;
         let topic = self.context.topic(&self.topic).await.map_err(|refusal| needing(Right::Publish, refusal))?;
         let (identity, takeover) = match &self.name {
@@ -398,7 +412,8 @@ impl Producer {
         }
     }
 
-    /// Accepts records with this record key again after a gap ([`OnGap::HaltKey`]).
+    /// Accepts records with this record key again after a gap or a refusal ([`OnGap::HaltKey`],
+    /// [`OnRefusal::HaltKey`]).
     pub fn release_key(&self, key: &Bytes) {
         // A closed producer sends nothing, so there is nothing to release.
         let _ = self.mailbox.push(Command::Release(key.clone()));

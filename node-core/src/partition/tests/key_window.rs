@@ -207,6 +207,38 @@ fn a_conflict_inside_an_all_or_nothing_batch_refuses_both_sides() {
 }
 
 #[test]
+fn a_batch_that_halts_keys_stores_nothing_after_a_refused_record_of_the_same_record_key() {
+    let of = |account: &'static str, record| Record { key: Some(account.into()), ..record };
+    let mut state_machine = partition();
+    publish(&mut state_machine, (1, 0, 0), &[keyed("used", "x"), of("b", keyed("copy", "x"))]).unwrap();
+    let records = [
+        of("a", keyed("a1", "before")),
+        of("a", keyed("used", "conflict")),
+        of("b", keyed("copy", "x")),
+        of("a", keyed("a3", "halted")),
+        of("a", plain("halted")),
+        of("b", keyed("b2", "after a duplicate")),
+        keyed("used", "conflict without a record key"),
+        plain("no record key"),
+    ];
+    let mut builder = BatchBuilder::new(BatchOptions { halt_keys: true, ..BatchOptions::default() });
+    records.iter().for_each(|record| builder.push(record).unwrap());
+    let batches = [builder.finish(BatchIdentity { producer: ProducerId(2), ..BatchIdentity::default() })];
+    let applied = apply(&mut state_machine, &batches);
+    let receipt = applied.outcomes[0].clone().unwrap();
+    let conflict = Err(Reason::KeyConflict);
+    let halted = Err(Reason::RefusedUnsafe);
+    assert_eq!(exceptions(&receipt), [(1, conflict), (2, Ok(1)), (3, halted), (4, halted), (6, conflict)]);
+    let stored: Vec<String> = read_back(&applied).into_iter().map(|(_, value)| value).collect();
+    assert_eq!(stored, ["before", "after a duplicate", "no record key"]);
+
+    let resent = apply(&mut state_machine, &batches).outcomes.remove(0).unwrap();
+    assert_eq!(resent, Receipt { duplicate_batch: true, ..receipt });
+    // A halted record has not used up its idempotency key.
+    assert!(publish(&mut state_machine, (2, 0, 8), &records[3..4]).unwrap().exceptions.is_empty());
+}
+
+#[test]
 fn long_runs_of_refusals_stay_below_the_message_limit() {
     let mut state_machine = partition();
     let many: Vec<Record> = (0..20_000).map(|i| keyed(&format!("k{i}"), "a")).collect();

@@ -1,6 +1,7 @@
 //! Invariants that clients observe: no duplicates or gaps, order, linearizability and final key outcomes.
 
 pub mod duplicates;
+pub mod halted_keys;
 pub mod key_outcomes;
 pub mod linearizability;
 pub mod ordering;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_client::core::effect::{DeliveryResult, Effect, RequestTag, Transmit};
 use quorate_client::core::routes::TopicRoutes;
+use quorate_client::core::OnRefusal;
 use quorate_proto::ids::{NodeId, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::Receipt;
@@ -16,7 +17,7 @@ use crate::model::network::Host;
 use crate::plan::Mode;
 use crate::world::{Event, Message, PendingPublish, PublishMessage, World};
 
-/// Size of the occasional burst in an overloaded run, which puts several batches in flight.
+/// Size of the occasional burst in some runs, which puts several records or batches in flight.
 const BURST: u32 = 8;
 /// Maximum pause between two records, or two reads, in a fault-free run.
 const QUIET_INTERVAL: Duration = Duration::from_secs(4);
@@ -34,7 +35,8 @@ impl World {
         if self.now < self.plan.stop {
             let quiet = self.plan.idle_intervals.iter().any(|(from, to)| (*from..*to).contains(&self.now));
             if !quiet {
-                let burst = if self.plan.overloaded && self.rng.per_mille(100) { BURST } else { 1 };
+                let has_bursts = self.plan.overloaded || self.plan.on_refusal == OnRefusal::HaltKey;
+                let burst = if has_bursts && self.rng.per_mille(100) { BURST } else { 1 };
                 self.send(burst);
             }
             let longest = if self.in_final_period() { FINAL_SEND_INTERVAL } else { self.max_interval(SEND_INTERVAL) };
@@ -215,11 +217,24 @@ impl World {
         self.write(stream, true, Message::Publish(Box::new(message)));
     }
 
+    /// An expired record halts its key whatever its error is, because the partition refuses it if it ever arrives.
+    fn note_halted(&mut self, failed: &Delivery) {
+        let value = &failed.sent.value;
+        if self.client.expired.contains(value) || failed_with(&failed.outcome, Reason::KeyVoid) {
+            let later = self.client.sent_after(value);
+            self.coverage.add("records behind a refused one", later.len() as u64);
+            self.checkers.halted_keys.refused(value, later);
+        }
+    }
+
     fn check_delivery(&mut self, delivery: Delivery) {
         let now = self.now;
         self.log(format_args!("client gets the outcome of {:?}: {}", delivery.sent.value, summary(&delivery.outcome)));
         let Ok(receipt) = &delivery.outcome else {
             self.coverage.add("void keys refused", u64::from(failed_with(&delivery.outcome, Reason::KeyVoid)));
+            if self.plan.on_refusal == OnRefusal::HaltKey && !delivery.is_replay {
+                self.note_halted(&delivery);
+            }
             if failed_with(&delivery.outcome, Reason::KeyTooOld) {
                 self.coverage.count("replays refused as too old");
                 let result = self.check_may_expire(&format!("the key of {:?}", delivery.sent.value));
