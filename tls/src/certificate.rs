@@ -37,6 +37,8 @@ pub struct CertificateInfo {
     pub fingerprint: String,
     /// Whether it may sign other certificates.
     pub is_ca: bool,
+    /// Whether its bundle lists it only to complete a chain for other programs. Quorate does not trust such a CA.
+    pub is_chain_only: bool,
     pub(crate) der: CertificateDer<'static>,
 }
 
@@ -64,8 +66,15 @@ impl CertificateInfo {
             not_after: time(x509.validity().not_after),
             fingerprint: hash.join(":"),
             is_ca: x509.is_ca(),
+            is_chain_only: false,
             der: der.clone().into_owned(),
         })
+    }
+
+    /// Whether it is its own issuer.
+    #[must_use]
+    pub fn is_root(&self) -> bool {
+        self.subject == self.issuer
     }
 
     /// The identity that it claims. URIs with other schemes are ignored.

@@ -9,12 +9,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_proto::ids::ClusterId;
 use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose};
-use rcgen::{IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
+use rcgen::{IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, SanType};
 use rustls::pki_types::ServerName;
 use time::OffsetDateTime;
+use x509_parser::extensions::ParsedExtension;
 
 use crate::certificate::BACKDATE;
-use crate::pem::Pem;
+use crate::issuer_name::with_issuer_name;
+use crate::pem::{Pem, CHAIN_ONLY};
 use crate::{format_time, CertificateInfo, Identity, Subject, TlsError, MAX_RECOVERY_VALIDITY};
 
 /// The longest validity of a CA.
@@ -27,6 +29,8 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     cert_pem: String,
     info: CertificateInfo,
+    /// The CAs above an intermediate, nearest first.
+    ancestors: Vec<CertificateInfo>,
 }
 
 /// A new certificate with its private key.
@@ -70,7 +74,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(failed)?;
         let info = CertificateInfo::from_der(certificate.der()).map_err(failed)?;
-        Ok(Self { issuer: Issuer::new(params, key), cert_pem: certificate.pem(), info })
+        Ok(Self { issuer: Issuer::new(params, key), cert_pem: certificate.pem(), info, ancestors: Vec::new() })
     }
 
     /// Loads a root or an intermediate CA. If `cert_file` is a bundle, the certificate that belongs to the key is used.
@@ -90,13 +94,24 @@ impl Authority {
         if !info.is_ca {
             return Err(cert.error(format!("`{}` is not a CA", info.subject)));
         }
-        let issuer = Issuer::from_ca_cert_der(&info.der, key).map_err(|error| cert.error(error))?;
-        let intermediates = all.iter().filter(|other| !is_root(&info) && !is_root(other) && **other != info);
-        let cert_pem = std::iter::once(&info).chain(intermediates).map(to_pem).collect();
-        Ok(Self { issuer, cert_pem, info })
+        let mut params = CertificateParams::default();
+        if let Some(id) = key_identifier(&info) {
+            params.key_identifier_method = KeyIdMethod::PreSpecified(id);
+        }
+        let ancestors = ancestors(&info, all);
+        let above: String = ancestors.iter().map(|ca| format!("{CHAIN_ONLY}\n{}", to_pem(ca))).collect();
+        Ok(Self { issuer: Issuer::new(params, key), cert_pem: to_pem(&info) + &above, info, ancestors })
     }
 
-    /// The CA's certificate. That of an intermediate is followed by the other intermediates of its file.
+    /// The name of the CA that is missing from the chain, if that does not end in a root.
+    #[must_use]
+    pub fn missing_issuer(&self) -> Option<&str> {
+        let chain = || std::iter::once(&self.info).chain(&self.ancestors);
+        chain().last().filter(|_| !chain().any(CertificateInfo::is_root)).map(|top| top.issuer.as_str())
+    }
+
+    /// The bundle that makes a program trust this CA. An intermediate is followed by the CAs above it. OpenSSL needs
+    /// them, and they are marked so that Quorate does not trust them.
     #[must_use]
     pub fn cert_pem(&self) -> &str {
         &self.cert_pem
@@ -160,14 +175,13 @@ impl Authority {
         params.extended_key_usages.extend(identity.node_id().map(|_| ExtendedKeyUsagePurpose::ServerAuth));
 
         let key = KeyPair::generate().map_err(failed)?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?;
-        let info = CertificateInfo::from_der(certificate.der()).map_err(failed)?;
-        if info.issuer != self.info.subject {
-            // rcgen keeps only one attribute of each type.
-            return Err(failed(format!("the CA's name `{}` repeats an attribute; use openssl", self.info.subject)));
-        }
-        let chain = if is_root(&self.info) { "" } else { &self.cert_pem };
-        Ok(Issued { cert_pem: certificate.pem() + chain, info, key_pem: key.serialize_pem() })
+        let draft = params.signed_by(&key, &self.issuer).map_err(failed)?;
+        let der = with_issuer_name(draft.der(), &self.info.der, self.issuer.key());
+        let der = der.ok_or_else(|| failed("the CA's key cannot sign it"))?;
+        let info = CertificateInfo::from_der(&der.into()).map_err(failed)?;
+        let intermediates = std::iter::once(&self.info).chain(&self.ancestors).filter(|ca| !ca.is_root());
+        let cert_pem = std::iter::once(&info).chain(intermediates).map(to_pem).collect();
+        Ok(Issued { cert_pem, info, key_pem: key.serialize_pem() })
     }
 }
 
@@ -188,8 +202,25 @@ impl Issued {
     }
 }
 
-fn is_root(info: &CertificateInfo) -> bool {
-    info.subject == info.issuer
+/// The certificates of `bundle` that lead from `ca` to a root.
+fn ancestors(ca: &CertificateInfo, mut bundle: Vec<CertificateInfo>) -> Vec<CertificateInfo> {
+    bundle.retain(|other| other != ca);
+    let mut chain = vec![ca.clone()];
+    let is_next = |chain: &[CertificateInfo], other: &CertificateInfo| {
+        chain.iter().any(|below| !below.is_root() && below.issuer == other.subject)
+    };
+    while let Some(position) = bundle.iter().position(|other| is_next(&chain, other)) {
+        chain.push(bundle.remove(position));
+    }
+    chain.split_off(1)
+}
+
+fn key_identifier(ca: &CertificateInfo) -> Option<Vec<u8>> {
+    let (_, x509) = x509_parser::parse_x509_certificate(&ca.der).ok()?;
+    x509.extensions().iter().find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
+        _ => None,
+    })
 }
 
 fn to_pem(info: &CertificateInfo) -> String {

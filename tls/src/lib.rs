@@ -15,6 +15,8 @@ mod handshake;
 mod identity;
 #[cfg(any(test, feature = "issue"))]
 pub mod issue;
+#[cfg(any(test, feature = "issue"))]
+mod issuer_name;
 mod node;
 mod peer_verifier;
 mod pem;

@@ -11,16 +11,30 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use rustls::RootCertStore;
 
+use crate::certificate::printable;
 use crate::{provider, CertificateInfo, TlsError};
 
 /// The maximum size of a file, in bytes. An operating system's CA bundle has about 200 KiB.
 const FILE_MAX: usize = 4 << 20;
+
+const NO_END: &str = "a PEM section has no END line; the file may be truncated";
+
+/// The line before a CA that Quorate does not trust. It is in a bundle because OpenSSL accepts only a chain that ends
+/// in a root. Other programs ignore the line.
+pub(crate) const CHAIN_ONLY: &str = "# quorate: chain only";
 
 /// The content of a PEM file. It has no `Debug`, because it may hold a key.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Pem {
     origin: String,
     bytes: Vec<u8>,
+}
+
+/// What precedes the data of a PEM section.
+struct Section {
+    label: String,
+    line: usize,
+    is_chain_only: bool,
 }
 
 impl CertificateInfo {
@@ -64,17 +78,54 @@ impl Pem {
     /// The parser's own messages quote the input, which may be part of a key.
     fn syntax_error(&self, error: &pem::Error) -> TlsError {
         self.error(match error {
-            pem::Error::MissingSectionEnd { .. } => "a PEM section has no END line; the file may be truncated",
+            pem::Error::MissingSectionEnd { .. } => NO_END,
             _ => "the file is not valid PEM",
         })
     }
 
-    /// All certificates, in order. There is at least one.
+    /// Lists the sections. The parser skips those whose markers it does not recognise, so they are checked here.
+    fn sections(&self) -> Result<Vec<Section>, TlsError> {
+        if self.bytes.contains(&0) {
+            return Err(self.error("the file has binary or UTF-16 data; expected only PEM"));
+        }
+        let text = String::from_utf8_lossy(&self.bytes).replace("\r\n", "\n");
+        let mut sections = Vec::new();
+        let mut open: Option<Section> = None;
+        let mut previous = "";
+        for (line, content) in (1..).zip(text.split(['\n', '\r']).map(str::trim_end)) {
+            let label = |marker| content.strip_prefix(marker)?.strip_suffix("-----").filter(|rest| !rest.contains('-'));
+            let has_marker = ["--BEGIN", "--END", "BEGIN CERTIFICATE"].iter().any(|marker| content.contains(marker));
+            match (label("-----BEGIN "), label("-----END "), &open) {
+                (Some(label), _, None) => {
+                    open = Some(Section { label: label.to_owned(), line, is_chain_only: previous == CHAIN_ONLY });
+                }
+                (Some(_), _, Some(_)) => return Err(self.error(NO_END)),
+                (_, Some(label), Some(section)) if section.label == label => sections.extend(open.take()),
+                (_, Some(_), _) => return Err(self.error(format!("line {line}: this END has no matching BEGIN"))),
+                _ if has_marker => {
+                    return Err(self.error(format!("line {line}: a BEGIN or END marker must be alone on its line")));
+                }
+                _ => {}
+            }
+            previous = content;
+        }
+        open.map_or(Ok(sections), |_| Err(self.error(NO_END)))
+    }
+
+    /// All certificates, in order. There is at least one, and nothing else but a private key.
     pub fn certificates(&self) -> Result<Vec<CertificateInfo>, TlsError> {
+        let mut sections = self.sections()?;
+        sections.retain(|section| !section.label.ends_with("PRIVATE KEY") && !section.label.ends_with("PARAMETERS"));
+        if let Some(Section { label, line, .. }) = sections.iter().find(|section| section.label != "CERTIFICATE") {
+            let label = printable(label);
+            return Err(self.error(format!("line {line}: `{label:.32}` is not supported; expected `CERTIFICATE`")));
+        }
         let mut all = Vec::new();
-        for der in CertificateDer::pem_slice_iter(&self.bytes) {
+        for (der, Section { line, is_chain_only, .. }) in CertificateDer::pem_slice_iter(&self.bytes).zip(sections) {
             let info = CertificateInfo::from_der(&der.map_err(|error| self.syntax_error(&error))?);
-            all.push(info.map_err(|error| self.error(format!("certificate {} is malformed: {error}", all.len() + 1)))?);
+            let info =
+                info.map_err(|error| self.error(format!("the certificate in line {line} is malformed: {error}")))?;
+            all.push(CertificateInfo { is_chain_only, ..info });
         }
         if all.is_empty() {
             return Err(self.error("no certificate found; expected PEM with `BEGIN CERTIFICATE`"));
@@ -88,17 +139,26 @@ impl Pem {
         if text.contains("BEGIN ENCRYPTED") || text.contains("4,ENCRYPTED") {
             return Err(self.error("the private key is encrypted; decrypt it with `openssl pkey`"));
         }
+        self.sections()?;
         PrivateKeyDer::from_pem_slice(&self.bytes).map_err(|error| match error {
             pem::Error::NoItemsFound => self.error("no private key found; expected PEM with `BEGIN PRIVATE KEY`"),
             error => self.syntax_error(&error),
         })
     }
 
-    /// The certificates as trust anchors.
+    /// The certificates as trust anchors, except those that only complete a chain.
     pub fn roots(&self) -> Result<Arc<RootCertStore>, TlsError> {
         let mut roots = RootCertStore::empty();
-        for CertificateInfo { der, subject, .. } in self.certificates()? {
-            roots.add(der).map_err(|error| self.error(format!("`{subject}` cannot be used as a CA: {error}")))?;
+        let all = self.certificates()?;
+        for CertificateInfo { der, subject, is_chain_only, .. } in &all {
+            if !is_chain_only {
+                let unusable = |error| self.error(format!("`{subject}` cannot be used as a CA: {error}"));
+                roots.add(der.clone()).map_err(unusable)?;
+            } else if !all.iter().any(|other| other.issuer == *subject && !other.is_root()) {
+                // A line that an edit has left behind must not disable the next CA.
+                let problem = format!("`{subject}` follows `{CHAIN_ONLY}`, but has issued no other CA in the file");
+                return Err(self.error(format!("{problem}; remove the line to trust it, or remove both")));
+            }
         }
         Ok(Arc::new(roots))
     }

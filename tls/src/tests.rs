@@ -138,6 +138,30 @@ fn a_node_refuses_files_that_it_could_not_use() {
     assert!(one_line.len() < files.key_file.as_os_str().len() + 80, "the error quotes the key");
 }
 
+#[test]
+fn no_certificate_of_a_bundle_is_skipped_silently() {
+    let old = authority().cert_pem().to_owned();
+    let new = authority().cert_pem().to_owned();
+    let load = |bundle: String| Connector::from_pem(bundle.as_bytes(), None);
+    for (bundle, problem) in [
+        (format!("{}{new}", old.trim_end()), "alone on its line"),
+        (format!("{old} {new}"), "alone on its line"),
+        (format!("\u{feff}{old}{new}"), "line 1: "),
+        (format!("{old}{}", new.replace('\n', "\\n")), "alone on its line"),
+        (format!("{old}{}", &new[1..]), "alone on its line"),
+        (format!("{old}{}", new.split_once('\n').unwrap().1), "no matching BEGIN"),
+        (format!("{}{new}", old.replace("-----END CERTIFICATE-----", "")), "no END line"),
+        (format!("{old}{}", new.replace("CERTIFICATE", "TRUSTED CERTIFICATE")), "`TRUSTED CERTIFICATE` is not"),
+        (format!("{old}{}", new.replace("", "\0")), "UTF-16"),
+        (format!("{old}{}\n{new}", pem::CHAIN_ONLY), "has issued no other CA"),
+    ] {
+        assert_fails(load(bundle), problem);
+    }
+    let key = issue(&authority(), &alice()).key_pem().to_owned();
+    let tolerated = format!("# Zürich\n{}\n{key}subject=x\n{}", old.replace('\n', "\r\n"), new.trim_end());
+    assert_eq!(CertificateInfo::from_pem(tolerated.as_bytes()).unwrap().len(), 2);
+}
+
 #[tokio::test]
 async fn a_client_listener_reports_the_identity_or_why_there_is_none() {
     let ca = authority();
@@ -255,11 +279,17 @@ async fn an_rsa_root_and_an_intermediate_from_openssl_can_issue() {
     let folder = tempfile::tempdir().unwrap();
     let script = "set -e
         openssl genrsa -traditional -out root.key 2048
-        openssl req -x509 -key root.key -subj /O=Bank/CN=Root -days 9 -out ca.pem
+        openssl req -x509 -key root.key -subj /OU=Bank/OU=PKI/CN=Root -days 9 \
+            -addext keyUsage=critical,keyCertSign -out ca.pem
         openssl ecparam -name prime256v1 -genkey -out sub.key
-        openssl req -x509 -key sub.key -subj /CN=Sub -days 2 -CA ca.pem -CAkey root.key -out sub.pem
+        openssl req -x509 -key sub.key -subj /DC=example/DC=bank/OU=IT/OU=PKI+CN=Sub -days 2 \\
+            -addext keyUsage=critical,keyCertSign -CA ca.pem -CAkey root.key -out sub.pem
         cat ca.pem sub.pem > bundle.pem";
-    assert!(Command::new("sh").args(["-c", script]).current_dir(&folder).output().unwrap().status.success());
+    let run = |script| {
+        let done = Command::new("sh").args(["-c", script]).current_dir(&folder).output().unwrap();
+        assert!(done.status.success(), "{done:?}");
+    };
+    run(script);
     let (files, path) = (files_in(folder.path()), |name| folder.path().join(name));
     let root = Authority::load(&files.ca_file, &path("root.key")).unwrap();
     let intermediate = Authority::load(&path("bundle.pem"), &path("sub.key")).unwrap();
@@ -267,7 +297,20 @@ async fn an_rsa_root_and_an_intermediate_from_openssl_can_issue() {
 
     issue(&intermediate, &node(1)).write(&files.cert_file, &files.key_file).unwrap();
     let server = NodeTls::load(&files, node(1)).unwrap();
-    assert_eq!(server.status().authority.subject, "CN=Sub");
+    assert_eq!(server.status().authority.subject, intermediate.info().subject);
     let (served, _) = visit(&server, Listener::Clients, &client(&root, Some(&issue(&root, &alice())))).await;
     assert_eq!(served.unwrap().unwrap().identity, alice());
+
+    // The intermediate's bundle satisfies OpenSSL, and still does not let the root issue identities.
+    write_public(&files.ca_file, intermediate.cert_pem().as_bytes()).unwrap();
+    run("openssl verify -x509_strict -purpose sslserver -CAfile ca.pem cert.pem");
+    let server = NodeTls::load(&files, node(1)).unwrap();
+    let seen = async |ca| visit(&server, Listener::Clients, &client(&intermediate, Some(&issue(ca, &alice())))).await.0;
+    assert_eq!(seen(&intermediate).await.unwrap().unwrap().identity, alice());
+    assert_fails(seen(&root).await, "not signed by a trusted CA");
+
+    let reloaded = Authority::load(&files.ca_file, &path("sub.key")).unwrap();
+    assert_eq!((reloaded.cert_pem(), reloaded.missing_issuer()), (intermediate.cert_pem(), None));
+    let alone = Authority::load(&path("sub.pem"), &path("sub.key")).unwrap();
+    assert_eq!(alone.missing_issuer(), Some(root.info().subject.as_str()));
 }

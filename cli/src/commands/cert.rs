@@ -127,6 +127,9 @@ fn issue(args: &IssueArgs, output: &Output) -> Result<(), CliError> {
         _ => {}
     }
     print(&[info], Some(&args.out), output);
+    if let Some(warning) = ca.chain_warning() {
+        output.note(&warning);
+    }
     if names.is_empty() {
         output.note(&format!("To use it: export QUORATE_PROFILE={}", args.out.join(PROFILE).display()));
     }
@@ -140,6 +143,7 @@ fn print(certificates: &[CertificateInfo], folder: Option<&Path>, output: &Outpu
         json!({
             "identity": info.identity().ok().map(|identity| identity.to_string()),
             "is_ca": info.is_ca,
+            "chain_only": info.is_chain_only,
             "subject": info.subject,
             "issuer": info.issuer,
             "hosts": info.hosts,
@@ -171,6 +175,7 @@ fn print(certificates: &[CertificateInfo], folder: Option<&Path>, output: &Outpu
 fn describe(info: &CertificateInfo, now: SystemTime, text: &mut Text) {
     let identity = match info.identity() {
         Ok(identity) => format!("{} of cluster {}", identity.subject, identity.cluster),
+        Err(_) if info.is_chain_only => "a CA that only completes the chain; Quorate does not trust it".to_owned(),
         Err(_) if info.is_ca => "a CA".to_owned(),
         Err(why) => format!("none: {why}"),
     };

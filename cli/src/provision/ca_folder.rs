@@ -78,6 +78,16 @@ impl CaFolder {
         self.authority.info()
     }
 
+    /// A warning if the bundles that this CA writes do not end in a root.
+    pub fn chain_warning(&self) -> Option<String> {
+        let issuer = self.authority.missing_issuer()?;
+        Some(format!(
+            "warning: {CA_CERT} lacks the root CA, so clients that use OpenSSL (kcat, curl, Python) will refuse it. \
+             Give `cluster init` an --issuer-cert that also has `{issuer}` and the CAs above it, or see \
+             docs/operations/certificates.md"
+        ))
+    }
+
     /// Writes a new certificate and key into `folder`, and the CA's certificate unless a bundle is there. During a
     /// rotation, that bundle has two CAs.
     pub fn issue(

@@ -46,7 +46,7 @@ pub struct InitArgs {
     /// How long the certificates are valid [default: 365d]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     valid_for: Option<Duration>,
-    /// Sign with this existing CA certificate instead of creating a CA
+    /// Sign with this existing CA certificate instead of creating a CA. For an intermediate, include the CAs above it
     #[arg(long, value_name = "FILE", requires = "issuer_key")]
     issuer_cert: Option<PathBuf>,
     /// The private key of --issuer-cert
@@ -137,6 +137,9 @@ pub fn run(args: &InitArgs, global: &GlobalArgs, output: &Output) -> Result<Exit
         text.line(&format!("3. Move {out}/ca to a safe place. Its key gives full access to the cluster."));
         text
     });
+    if let Some(warning) = ca.chain_warning() {
+        output.note(&warning);
+    }
     let node_hosts: BTreeSet<_> = args.nodes.iter().map(|node| &node.name).collect();
     if node_hosts.len() < args.nodes.len() {
         output.note("warning: data nodes share a host, so losing that host can lose data");
