@@ -6,10 +6,16 @@ clusterId: ""
 # Build it from deploy/docker/Dockerfile, and push it to your registry.
 image:
   repository: quorate
-  # By default, the chart's appVersion.
+  # By default, the chart's appVersion. Quote a tag that looks like a number.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
+
+# The IDs of all pods. Set one to null where the platform assigns it, as OpenShift does.
+podSecurityContext:
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
 
 # Whether the data nodes serve Kafka clients on port 9092.
 kafka: true

@@ -91,6 +91,51 @@ fn the_helm_chart_renders_valid_configurations() {
 }
 
 #[test]
+#[ignore = "long: needs helm"]
+fn the_helm_chart_refuses_what_could_not_run() {
+    if !has_programs(&["helm"]) {
+        return;
+    }
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let render = |release: &str, values: &str| {
+        std::fs::write(&file, format!("clusterId: {}\n{values}", "a".repeat(32))).expect("writable");
+        let mut helm = Command::new("helm");
+        helm.args(["template", release, text(&deploy(CHART)), "--namespace", "123", "--values", text(file.path())]);
+        output(&mut helm)
+    };
+    for (values, named) in [
+        ("image: {tag: 20261229}", "tag"),
+        ("observer: {imageTag: 1.10}", "imageTag"),
+        ("chaos: {window: {from: '1:00'}}", "from"),
+        ("node: {nodeSelector: {ssd: true}}", "ssd"),
+        ("node: {podAnnotations: {port: 9301}}", "port"),
+        ("node: {storage: {size: 50GB}}", "size"),
+        ("node: {tolerations: [{operator: Exists, value: a}]}", "value"),
+        ("node: {replica: 5}", "replica"),
+        ("nodes: {replicas: 5}", "nodes"),
+        ("podSecurityContext: {runAsUser: 0}", "runAsUser"),
+    ] {
+        let refused = render("log", values);
+        assert!(refused.stderr.contains("schema") && refused.stderr.contains(named), "{values}: {}", refused.stderr);
+    }
+    for release in [&"a".repeat(44), "1st", "a.b"] {
+        assert!(render(release, "").stderr.contains("the release name must"), "{release}");
+    }
+    render(&"a".repeat(43), "node: {resources: {limits: {cpu: 1000m, memory: 3G}}}").ok();
+    assert!(render("log", "node: {resources: {limits: {memory: 2G}}}").stderr.contains("above its limit"));
+    assert!(render("log", "node: {walStorage: {size: 6G}}").stderr.contains("at least 6Gi"));
+
+    let values = "image: {tag: '20261229'}\nnode: {storage: {className: '1'}}\nchaos: {enabled: true}\n\
+                  podSecurityContext: {runAsUser: 1000680000, runAsGroup: null, fsGroup: null}";
+    let manifests = render("no", values).ok().text();
+    for quoted in ["image: \"quorate:20261229\"", "storageClassName: \"1\"", "instance: \"no\"", "namespace: \"123\""] {
+        assert!(manifests.contains(quoted), "{quoted}");
+    }
+    assert_eq!(manifests.matches("runAsUser: 1000680000\n").count(), 3);
+    assert!(!manifests.contains("10001") && !manifests.contains("namespace: 123") && !manifests.contains("fsGroup:"));
+}
+
+#[test]
 #[ignore = "long: needs docker-compose"]
 fn the_compose_file_writes_valid_configurations() {
     if !has_programs(&["docker-compose"]) {

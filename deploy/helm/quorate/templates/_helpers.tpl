@@ -1,18 +1,25 @@
 {{/* Most take a dict: `root` is the top-level context, `role` is "observer" or "node", and `id` counts from 1. */}}
 
+{{/*
+A StatefulSet creates no pod if its name has more than 52 characters, and "-observer" takes 9. The name of a Service
+starts with a letter and has no dot.
+*/}}
 {{- define "quorate.name" -}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,42}$" .root.Release.Name) }}
+{{- fail "the release name must start with a letter, and have at most 43 lower-case letters, digits and hyphens" }}
+{{- end -}}
 {{ .root.Release.Name }}-{{ .role }}
 {{- end }}
 
 {{- define "quorate.selector" -}}
 app.kubernetes.io/name: quorate
-app.kubernetes.io/instance: {{ .root.Release.Name }}
+app.kubernetes.io/instance: {{ quote .root.Release.Name }}
 app.kubernetes.io/component: {{ .role }}
 {{- end }}
 
 {{- define "quorate.metadata" -}}
 name: {{ include "quorate.name" . }}
-namespace: {{ .root.Release.Namespace }}
+namespace: {{ quote .root.Release.Namespace }}
 labels:
   {{- include "quorate.selector" . | nindent 2 }}
   app.kubernetes.io/version: {{ .root.Chart.AppVersion | quote }}
@@ -33,18 +40,41 @@ labels:
 {{- define "quorate.claim" -}}
 accessModes: [ReadWriteOnce]
 {{- with .className }}
-storageClassName: {{ . }}
+storageClassName: {{ quote . }}
 {{- end }}
 resources:
   requests:
     storage: {{ .size }}
 {{- end }}
 
+{{/* Takes a quantity such as 250m or 2Gi, and gives it without a unit. */}}
+{{- define "quorate.amount" -}}
+{{- $unit := regexFind "[A-Za-z]*$" (toString .) }}
+{{- $decimal := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 }}
+{{- $binary := dict "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- mulf (trimSuffix $unit (toString .)) (get (merge $decimal $binary) $unit) }}
+{{- end }}
+
+{{/* The checks that the schema cannot express. Takes the values of a role. */}}
+{{- define "quorate.checkAmounts" -}}
+{{- range $name, $limit := (.resources).limits }}
+{{- $request := get ($.resources.requests | default dict) $name | default 0 }}
+{{- if gt (float64 (include "quorate.amount" $request)) (float64 (include "quorate.amount" $limit)) }}
+{{- fail (printf "resources: the request for %s (%v) is above its limit (%v)" $name $request $limit) }}
+{{- end }}
+{{- end }}
+{{- with (.walStorage).size }}
+{{- if lt (float64 (include "quorate.amount" .)) (float64 (include "quorate.amount" "6Gi")) }}
+{{- fail "node.walStorage.size must be at least 6Gi" }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "quorate.podSecurity" -}}
 runAsNonRoot: true
-runAsUser: 10001
-runAsGroup: 10001
-fsGroup: 10001
+{{- range $name, $id := .Values.podSecurityContext }}
+{{ $name }}: {{ int64 $id }}
+{{- end }}
 fsGroupChangePolicy: OnRootMismatch
 seccompProfile: { type: RuntimeDefault }
 {{- end }}

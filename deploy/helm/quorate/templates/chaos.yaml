@@ -62,7 +62,7 @@ metadata:
   {{- include "quorate.metadata" $job | nindent 2 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
 subjects:
-  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }} }
 ---
 # Holds the reports, the signing key and the undo journal.
 apiVersion: v1
@@ -102,7 +102,7 @@ spec:
           imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
           containers:
             - name: chaos
-              image: {{ $chaos.image.repository }}:{{ $chaos.image.tag | default .Chart.AppVersion }}
+              image: "{{ $chaos.image.repository }}:{{ $chaos.image.tag | default .Chart.AppVersion }}"
               imagePullPolicy: {{ .Values.image.pullPolicy }}
               command: [quorate, chaos, weekly, --config, /etc/quorate/chaos.toml]
               env:

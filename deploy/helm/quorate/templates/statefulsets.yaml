@@ -5,6 +5,7 @@
 {{- $values := get $.Values $role }}
 {{- $isNode := eq $role "node" }}
 {{- $hasWalVolume := and $isNode $.Values.node.walStorage.size }}
+{{- include "quorate.checkAmounts" $values }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -63,7 +64,7 @@ spec:
               {{- include "quorate.selector" $set | nindent 14 }}
       containers:
         - name: quorate
-          image: {{ $.Values.image.repository }}:{{ coalesce $values.imageTag $.Values.image.tag $.Chart.AppVersion }}
+          image: "{{ $.Values.image.repository }}:{{ coalesce $values.imageTag $.Values.image.tag $.Chart.AppVersion }}"
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
           command: [quorate, {{ ternary "server" "observer" $isNode }}, --config, /etc/quorate/$(POD_NAME).toml]
           env:
