@@ -38,7 +38,8 @@ async function refresh(region) {
   const options = { headers: { "x-quorate-refresh": "1" }, signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) };
   const response = await fetch(region.dataset.source ?? location.href, options);
   if (response.status === 401) {
-    location.assign("/login");
+    // The server redirects to the login.
+    location.reload();
     return false;
   }
   const answer = document.createElement("template");

@@ -6,6 +6,7 @@
 //! - `http/`: the listener, the checks on every request, and the `Visit` that a page receives.
 //! - `auth/`: the login, and sessions.
 //! - `visit.rs`, `params.rs`: a request with its session, and its parameters.
+//! - `proxy.rs`: the path prefix, the origin and the addresses of a reverse proxy.
 //! - `pages/`: one file for each page, with its actions.
 //! - `view/`: the layout, widgets and charts.
 //! - `traffic.rs`: samples of throughput and latency.
@@ -16,6 +17,7 @@ mod auth;
 mod http;
 mod pages;
 mod params;
+mod proxy;
 mod traffic;
 mod view;
 mod visit;
@@ -32,6 +34,7 @@ use quorate_host::security::throttle::Throttle;
 use quorate_host::tls::NodeTls;
 
 use auth::Sessions;
+pub use proxy::Proxy;
 use traffic::Traffic;
 
 /// How long a new session waits for an observer.
@@ -45,6 +48,8 @@ const LOGIN_FAILURES: (u32, Duration) = (4, Duration::from_secs(15));
 pub struct ConsoleConfig {
     /// The listen address for browsers.
     pub listen: SocketAddr,
+    /// The reverse proxy in front of that address, if any.
+    pub proxy: Proxy,
     /// The cluster's ID.
     pub cluster: ClusterId,
     /// The ID of the serving observer.

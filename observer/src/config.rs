@@ -1,6 +1,6 @@
 //! The configuration of an observer: its keys, defaults and validation.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -63,6 +63,10 @@ pub struct ObserverConfig {
     pub metrics_listen: Option<SocketAddr>,
     /// The listen address of the web console. If unset, this observer serves none.
     pub console_listen: Option<SocketAddr>,
+    /// The address at which browsers reach the console through a reverse proxy. It may have a path.
+    pub console_url: Option<String>,
+    /// The reverse proxies whose `X-Forwarded-For` header the console believes.
+    pub console_proxies: Vec<IpAddr>,
     /// The report library of the chaos job, which the console shows.
     pub console_drill_reports: Option<PathBuf>,
     /// All observers, including this one. The number must be odd: usually three or five.
@@ -113,6 +117,8 @@ impl Default for ObserverConfig {
             peer_listen: SocketAddr::from(([127, 0, 0, 1], 7201)),
             metrics_listen: None,
             console_listen: None,
+            console_url: None,
+            console_proxies: Vec::new(),
             console_drill_reports: None,
             observers: Vec::new(),
             allow_plaintext: false,
@@ -170,8 +176,13 @@ impl ObserverConfig {
         let listeners = [("listen", self.listen), ("peer_listen", self.peer_listen)];
         let listeners = listeners.into_iter().chain(self.console_listen.map(|address| ("console_listen", address)));
         errors.extend(self.tls.validate(listeners, self.allow_plaintext));
-        if let Some(Err(bad)) = self.initial_admin.as_deref().map(str::parse::<Principal>) {
-            errors.push(format!("initial_admin: {bad}"));
+        match self.initial_admin.as_deref().map(str::parse::<Principal>) {
+            Some(Err(bad)) => errors.push(format!("initial_admin: {bad}")),
+            Some(Ok(admin)) => {
+                let refusal = self.jwt.check_can_authenticate(&admin).err();
+                errors.extend(refusal.map(|bad| format!("initial_admin: {}; {}", bad.message, bad.action)));
+            }
+            None => {}
         }
         if self.listen.port() != 0 && self.listen == self.peer_listen {
             errors.push(format!("listen and peer_listen are both {}", self.listen));

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use quorate_console::{ConsoleConfig, ConsoleError};
+use quorate_console::{ConsoleConfig, ConsoleError, Proxy};
 use quorate_host::config::{load as load_layers, ConfigError, LoadedConfig};
 use quorate_observer::{run_observer, ExitAction, ObserverConfig, ObserverError};
 
@@ -26,6 +26,7 @@ const OPTIONAL: &[&str] = &[
     "min_client_version",
     "metrics_listen",
     "console_listen",
+    "console_url",
     "console_drill_reports",
     "log_file",
     "drill_wall_clock_file",
@@ -69,11 +70,22 @@ pub fn run(args: &ProcessArgs) -> Result<ExitCode, CliError> {
     }
 }
 
+/// The settings for a reverse proxy in front of the console.
+pub fn console_proxy(config: &ObserverConfig) -> Result<Proxy, ObserverError> {
+    let invalid = |why: &str| ObserverError::Config(format!("console_url {why}"));
+    let proxy = Proxy::new(config.console_url.as_deref(), config.console_proxies.clone()).map_err(invalid)?;
+    if config.tls.is_enabled() && proxy.is_plaintext() {
+        return Err(invalid("must use https in a cluster with TLS, because the session's cookie needs it"));
+    }
+    Ok(proxy)
+}
+
 /// Starts the web console on its own thread, if it has a listen address.
 fn start_console(config: ObserverConfig, tls: Option<quorate_host::tls::NodeTls>) -> Result<(), ObserverError> {
     let Some(listen) = config.console_listen else { return Ok(()) };
     let console = ConsoleConfig {
         listen,
+        proxy: console_proxy(&config)?,
         cluster: config.cluster(),
         node: config.node(),
         name: config.name,

@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::header::{COOKIE, SET_COOKIE};
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use maud::html;
@@ -17,12 +17,11 @@ use quorate_client::{ConnectErrorKind, Credentials, Reason, Refusal, SecurityCon
 use quorate_host::net::accept::ConnectionInfo;
 use quorate_host::security::throttle::network_of;
 
+use super::sessions::Session;
 use crate::params::Params;
 use crate::view::{layout, widgets, Tone};
 use crate::visit::Visit;
 use crate::Console;
-
-const COOKIE_ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Strict";
 
 pub fn routes() -> Router<Arc<Console>> {
     Router::new().route("/login", get(show).post(log_in)).route("/logout", post(log_out))
@@ -30,14 +29,24 @@ pub fn routes() -> Router<Arc<Console>> {
 
 /// Cookies do not separate ports, so the name separates the observers of one host.
 fn cookie_name(console: &Console) -> String {
-    format!("__Host-quorate-{}", console.config.node.get())
+    // A browser accepts `__Host-` only for the path `/`.
+    let kind = if console.config.proxy.prefix().is_empty() { "Host" } else { "Secure" };
+    format!("__{kind}-quorate-{}", console.config.node.get())
 }
 
-/// The session's token in a request.
-pub fn cookie_token<'a>(console: &Console, headers: &'a HeaderMap) -> Option<&'a str> {
-    let name = cookie_name(console);
-    let mut cookies = headers.get(COOKIE)?.to_str().ok()?.split(';');
-    cookies.find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))
+/// Its path keeps it from the other applications behind the same proxy.
+fn cookie(console: &Console, token: &str) -> String {
+    let path = Some(console.config.proxy.prefix()).filter(|prefix| !prefix.is_empty()).unwrap_or("/");
+    format!("{}={token}; Path={path}; HttpOnly; Secure; SameSite=Strict", cookie_name(console))
+}
+
+/// The session of a request. Other applications' cookies may hold any bytes, and may even have the same name.
+pub fn find_session(console: &Console, headers: &HeaderMap) -> Option<Arc<Session>> {
+    let start = cookie_name(console) + "=";
+    let cookies =
+        headers.get_all(COOKIE).into_iter().flat_map(|line| line.as_bytes().split(|byte| b";,".contains(byte)));
+    let mut tokens = cookies.filter_map(|cookie| std::str::from_utf8(cookie).ok()?.trim().strip_prefix(&start));
+    tokens.find_map(|token| console.sessions.find(token))
 }
 
 async fn show(State(console): State<Arc<Console>>) -> Response {
@@ -51,10 +60,12 @@ async fn show(State(console): State<Arc<Console>>) -> Response {
 async fn log_in(
     State(console): State<Arc<Console>>,
     Extension(connection): Extension<ConnectionInfo>,
+    headers: HeaderMap,
     body: Body,
 ) -> Response {
     let Some(connector) = console.connector.clone() else { return Redirect::to("/").into_response() };
-    let (params, address) = (Params::from_form(body).await, connection.address().ip());
+    let params = Params::from_form(body).await;
+    let address = console.config.proxy.browser_address(connection.address().ip(), &headers);
     if let Err(wait) = charge_attempt(&console, address) {
         let why = format!("Too many failed logins from your address. Try again in {} s.", wait.as_secs() + 1);
         return form(&console, StatusCode::TOO_MANY_REQUESTS, Some(&why));
@@ -70,8 +81,7 @@ async fn log_in(
             connection.mark_authenticated();
             // The audit log has only the console's address. These lines connect it to the browser's.
             tracing::info!(%address, principal = ?user.principal, "console login");
-            let cookie = format!("{}={token}; {COOKIE_ATTRIBUTES}", cookie_name(&console));
-            ([(SET_COOKIE, cookie)], Redirect::to(first_page(&user))).into_response()
+            ([(SET_COOKIE, cookie(&console, &token))], Redirect::to(first_page(&user))).into_response()
         }
         Err(refusal) => {
             tracing::warn!(%address, why = ?refusal.message, "console login failed");
@@ -119,7 +129,7 @@ fn first_page(user: &Caller) -> &'static str {
 
 async fn log_out(visit: Visit) -> Response {
     visit.console.sessions.remove(&visit.session);
-    let cookie = format!("{}=; Max-Age=0; {COOKIE_ATTRIBUTES}", cookie_name(&visit.console));
+    let cookie = cookie(&visit.console, "") + "; Max-Age=0";
     ([(SET_COOKIE, cookie)], Redirect::to("/login")).into_response()
 }
 
@@ -146,5 +156,5 @@ fn form(console: &Console, status: StatusCode, problem: Option<&str>) -> Respons
             }
         }
     };
-    (status, Html(layout::document("Log in", &body).into_string())).into_response()
+    (status, console.config.proxy.html(layout::document("Log in", &body))).into_response()
 }

@@ -6,5 +6,5 @@
 mod login;
 mod sessions;
 
-pub use login::{cookie_token, routes};
+pub use login::{find_session, routes};
 pub use sessions::{Session, Sessions};

@@ -3,8 +3,10 @@
 use std::future::Future;
 use std::time::Duration;
 
+use axum::body::Bytes;
+use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use quorate_client::{Reason, Refusal};
 use tokio::sync::Semaphore;
@@ -34,7 +36,7 @@ impl Visit {
             }
         };
         let markup = if self.is_refresh { page.into_content() } else { layout::frame(self, page) };
-        (status, Html(markup.into_string())).into_response()
+        (status, self.console.config.proxy.html(markup)).into_response()
     }
 
     /// Ends the session if the cluster no longer accepts its credentials.
@@ -47,12 +49,33 @@ impl Visit {
     }
 
     async fn render(self, page: impl Future<Output = Result<Page, Refusal>>) -> Response {
-        let queued = async {
-            let _permit = PAGES_IN_PROGRESS.acquire().await;
-            page.await
-        };
-        self.respond(tokio::time::timeout(PAGE_TIMEOUT, queued).await.unwrap_or_else(|_| Err(timed_out(PAGE_TIMEOUT))))
+        self.respond(queued(page).await)
     }
+}
+
+/// Runs a read in its queue position, within the timeout of a page.
+async fn queued<T>(read: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
+    let queued = async {
+        let _permit = PAGES_IN_PROGRESS.acquire().await;
+        read.await
+    };
+    tokio::time::timeout(PAGE_TIMEOUT, queued).await.unwrap_or_else(|_| Err(timed_out(PAGE_TIMEOUT)))
+}
+
+/// A file that the browser saves and never displays. `read` returns a name without quotes, and the content.
+pub fn download<F>(read: fn(Visit) -> F) -> Route
+where
+    F: Future<Output = Result<(String, Bytes), Refusal>> + Send + 'static,
+{
+    get(move |visit: Visit| async move {
+        match queued(read(visit.clone())).await {
+            Ok((name, content)) => {
+                let disposition = [(CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\""))];
+                ([(CONTENT_TYPE, "application/octet-stream")], disposition, content).into_response()
+            }
+            Err(refusal) => visit.respond(Err(refusal)),
+        }
+    })
 }
 
 /// A page that changes nothing.

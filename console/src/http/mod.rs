@@ -16,10 +16,10 @@ use axum::{middleware, Router};
 use futures::StreamExt;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_host::net::accept::{Incoming, MAX_HEADER_BYTES};
+use quorate_host::net::accept::Incoming;
 use tower::ServiceExt;
 
-pub use handlers::{action, page, preview};
+pub use handlers::{action, download, page, preview};
 
 use crate::Console;
 
@@ -31,6 +31,10 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(600);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval at which expired sessions are dropped, together with their connections to the cluster.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The limits of a request's headers. A browser also sends the cookies of all other applications of the domain.
+const HEADER_BYTES_MAX: usize = 64 << 10;
+const HEADERS_MAX: usize = 256;
 
 /// A route of the console.
 pub type Route = MethodRouter<Arc<Console>>;
@@ -48,12 +52,17 @@ pub async fn serve(mut incoming: Incoming, routes: Router<Arc<Console>>, console
             }
         };
         let (router, info) = (router.clone(), connection.info().clone());
+        let console = Arc::clone(&console);
         let service = hyper::service::service_fn(move |mut request: Request<_>| {
             request.extensions_mut().insert(info.clone());
+            if let Some(target) = console.config.proxy.strip_prefix(request.uri()) {
+                *request.uri_mut() = target;
+            }
             router.clone().oneshot(request)
         });
         let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEADER_BYTES as usize);
+        http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+        http.max_buf_size(HEADER_BYTES_MAX).max_headers(HEADERS_MAX);
         let mut served = Box::pin(http.serve_connection(TokioIo::new(connection), service));
         tokio::spawn(async move {
             if tokio::time::timeout(CONNECTION_LIFETIME, &mut served).await.is_err() {

@@ -113,13 +113,13 @@ async fn by_key(visit: &Visit, topic: &str) -> Result<Markup, Refusal> {
 
 /// Reads at most a page of committed records as the user, which needs `consume`. Each is dropped as soon as it is
 /// rendered. Also returns the offset from which the next page starts.
-pub async fn read(
+pub async fn read<T>(
     visit: &Visit,
     topic: &str,
     partition: PartitionNo,
     offsets: std::ops::Range<Offset>,
-    render: impl Fn(ConsumerRecord) -> Markup,
-) -> Result<(Vec<Markup>, Offset), Refusal> {
+    render: impl Fn(ConsumerRecord) -> T,
+) -> Result<(Vec<T>, Offset), Refusal> {
     let consumer = visit.client().consumer(topic).partitions([partition]).prefetch_bytes(PREFETCH_BYTES);
     let consumer = consumer.start_at(StartAt::Offset(offsets.start)).end_partition_at(partition, offsets.end);
     let mut consumer = consumer.build().await?;

@@ -31,7 +31,7 @@ use axum::Router;
 use maud::{html, Markup};
 use quorate_client::{NodeId, PartitionNo};
 
-use crate::http::{action, page, preview};
+use crate::http::{action, download, page, preview};
 use crate::view::format;
 use crate::visit::Visit;
 use crate::Console;
@@ -45,6 +45,7 @@ pub fn routes() -> Router<Arc<Console>> {
         .route("/topics/{namespace}/{topic}/messages", page(messages::browse))
         .route("/topics/{namespace}/{topic}/{partition}", page(partition::show).merge(action(partition::hand_off)))
         .route("/topics/{namespace}/{topic}/{partition}/{offset}", page(record::show))
+        .route("/topics/{namespace}/{topic}/{partition}/{offset}/value", download(record::value))
         .route("/groups", page(groups::list))
         .route("/groups/{group}", page(groups::show))
         .route("/groups/{group}/dead-letters", page(dead_letters::list).merge(action(dead_letters::retry)))

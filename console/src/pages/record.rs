@@ -1,5 +1,6 @@
 //! One record: its content, its origin, and what each group did with it.
 
+use axum::body::Bytes;
 use maud::{html, Markup};
 use quorate_client::{
     ConsumerRecord, GroupTrace, Offset, RecordState, RecordTrace, Refusal, TraceEvent, TraceEventKind as Kind,
@@ -7,6 +8,7 @@ use quorate_client::{
 use quorate_proto::groups::TRACE_EVENTS_MAX;
 
 use super::{messages, node_name};
+use crate::params::invalid;
 use crate::view::{format, widgets, Page, Tone};
 use crate::visit::Visit;
 
@@ -21,7 +23,8 @@ pub async fn show(visit: Visit) -> Result<Page, Refusal> {
     let (topic, partition, offset) = (visit.topic()?, visit.partition()?, visit.params.number("offset")?);
     // The trace comes first because it fails for an offset that does not exist, where a read would wait.
     let trace = visit.client().trace(&topic, partition, Offset(offset)).await?;
-    let read = messages::read(&visit, &topic, partition, trace.offset..trace.offset.next(), |record| content(&record));
+    let read =
+        messages::read(&visit, &topic, partition, trace.offset..trace.offset.next(), |record| content(&visit, &record));
     let content = html! {
         @match read.await {
             Ok((rendered, _)) => { @for record in &rendered { (record) } }
@@ -35,7 +38,20 @@ pub async fn show(visit: Visit) -> Result<Page, Refusal> {
     Ok(page.below(format!("Partition {}", partition.get()), format!("{path}/{}", partition.get())))
 }
 
-fn content(record: &ConsumerRecord) -> Markup {
+/// The whole value, byte for byte, with a name for its file.
+pub async fn value(visit: Visit) -> Result<(String, Bytes), Refusal> {
+    let topic = visit.topic()?;
+    let partition = visit.partition()?;
+    // As above, a read of an offset that does not exist would wait.
+    let offset = visit.client().trace(&topic, partition, Offset(visit.params.number("offset")?)).await?.offset;
+    let value_of = |record: ConsumerRecord| (!record.value_is_null).then_some(record.value);
+    let (mut values, _) = messages::read(&visit, &topic, partition, offset..offset.next(), value_of).await?;
+    let value = values.pop().flatten().ok_or_else(|| invalid("there is no value at this offset", "see the record"))?;
+    let name = format!("{}-{}-{}.bin", format::topic(&topic).replace('/', "-"), partition.get(), offset.get());
+    Ok((name, value))
+}
+
+fn content(visit: &Visit, record: &ConsumerRecord) -> Markup {
     let field =
         |bytes: Option<&[u8]>| bytes.map_or(format::NONE.to_owned(), |bytes| format::payload(bytes, FIELD_BYTES));
     let body = html! {
@@ -44,7 +60,11 @@ fn content(record: &ConsumerRecord) -> Markup {
                 pre { (format::payload(&record.value, VALUE_BYTES)) }
             }
             dl.facts {
-                dt { "Size" } dd { (format::bytes(record.value.len() as f64)) }
+                dt { "Size" }
+                dd {
+                    (format::bytes(record.value.len() as f64))
+                    @if !record.value_is_null { " · " a href={ (visit.path) "/value" } { "Download the value" } }
+                }
                 dt { "Key" } dd { code { (field(record.key.as_deref())) } }
                 dt { "Idempotency key" } dd { code { (field(record.idempotency_key.as_deref())) } }
                 dt { "Timestamp" } dd { (format::time(record.timestamp.0)) }

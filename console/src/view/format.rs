@@ -67,14 +67,14 @@ pub fn sentence(text: &str) -> String {
 }
 
 /// At most `limit` bytes that a client chose. Invalid UTF-8, control characters and the characters that change the
-/// direction of text appear as escapes, so that a payload cannot pass for another.
+/// direction of text appear as escapes, and a backslash is doubled, so that a payload cannot pass for another.
 pub fn payload(bytes: &[u8], limit: usize) -> String {
     let mut text = String::new();
     for chunk in bytes[..bytes.len().min(limit)].utf8_chunks() {
         for letter in chunk.valid().chars() {
-            let is_hidden =
-                matches!(letter, '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-            if is_hidden || (letter.is_control() && !matches!(letter, '\n' | '\t')) {
+            let is_hidden = matches!(letter, '\u{ad}' | '\u{feff}')
+                || matches!(letter, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}');
+            if is_hidden || letter == '\\' || (letter.is_control() && !matches!(letter, '\n' | '\t')) {
                 text.extend(letter.escape_default());
             } else {
                 text.push(letter);
@@ -83,4 +83,17 @@ pub fn payload(bytes: &[u8], limit: usize) -> String {
         text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
     }
     text + if bytes.len() > limit { "…" } else { "" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_escape_differs_from_its_own_text() {
+        for bytes in [&b"\xff"[..], b"\r", b"\\", "\u{feff}".as_bytes()] {
+            let shown = payload(bytes, 99);
+            assert_ne!(payload(shown.as_bytes(), 99), shown);
+        }
+    }
 }

@@ -10,7 +10,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation};
 use parking_lot::RwLock;
-use quorate_proto::access::Principal;
+use quorate_proto::access::{Principal, UserName};
+use quorate_proto::refusal::{Reason, Refusal};
 use serde::{Deserialize, Serialize};
 
 /// How often the key file is read.
@@ -43,6 +44,28 @@ impl JwtSettings {
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         *self != Self::default()
+    }
+
+    /// Checks that a certificate, a password or a token can have this principal, so that rights for it have an effect.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`: it is no user name, and does not start with `principal_prefix`.
+    pub fn check_can_authenticate(&self, principal: &Principal) -> Result<(), Refusal> {
+        let name = principal.as_str();
+        let prefix = &self.principal_prefix;
+        let kafka_name = name.split_once(':').filter(|(kind, _)| kind.eq_ignore_ascii_case("user"));
+        // An empty prefix fits every name, but Kafka's spelling is far more likely than a token with such a subject.
+        let fits_token = name.strip_prefix(prefix).is_some_and(|sub| !sub.is_empty())
+            && !(prefix.is_empty() && kafka_name.is_some());
+        if fits_token || name.parse::<UserName>().is_ok() {
+            return Ok(());
+        }
+        let action = match kafka_name {
+            Some(_) => "write the user's name without Kafka's prefix `User:`".to_owned(),
+            None => format!("give a user's name as `quorate whoami` shows it, or `{prefix}` and a token's subject"),
+        };
+        let what = format!("no client can authenticate as `{name}`, so its rights would have no effect");
+        Err(Refusal::new(Reason::InvalidArgument, what, name, action))
     }
 
     /// Reads the keys, and starts to follow their changes.

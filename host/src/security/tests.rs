@@ -293,3 +293,18 @@ async fn a_stream_ends_with_its_token_and_new_keys_replace_the_old() {
     quorate_testing::eventually("a refusal", async || server.caller("/t/WhoAmI", &from, &header).await.is_err()).await;
     assert!(server.caller("/t/WhoAmI", &from, &new.bearer(&json!({}))).await.is_ok());
 }
+
+#[test]
+fn only_a_user_name_or_a_name_with_the_prefix_of_tokens_can_authenticate() {
+    let check = |prefix: &str, name: &str| {
+        let settings = JwtSettings { principal_prefix: prefix.to_owned(), ..JwtSettings::default() };
+        settings.check_can_authenticate(&name.parse().unwrap()).is_ok()
+    };
+    for (prefix, name) in [("jwt:", "alice"), ("jwt:", "jwt:auth0|7"), ("", "auth0|7"), ("User:", "User:alice")] {
+        assert!(check(prefix, name), "{name}");
+    }
+    for name in ["User:alice", "user:alice", "Group:ops", "CN=alice,O=Bank", "alice,bob", "JWT:bob", "jwt:"] {
+        assert!(!check("jwt:", name), "{name}");
+    }
+    assert!(!check("", "User:alice") && !check("sso:", "jwt:bob"));
+}

@@ -16,6 +16,7 @@ use crate::{commands, security};
 
 const SCRIPT: &str = "<script>alert(1)</script>";
 const ESCAPED: &str = "&lt;script&gt;alert(1)&lt;/script&gt;";
+const PROXY: &str = "https://ops.example";
 const PASSWORD: &str = "correct-horse";
 
 /// A whole response, with its headers.
@@ -143,6 +144,12 @@ fn every_page_is_served_and_payloads_are_escaped() {
     for path in format!("/ /lag {topic} {topic}/0 {groups} /nodes /clients /failovers /tasks /audit").split(' ') {
         browser.get(path).assert(200, "</html>");
     }
+    browser.get(&format!("{topic}/0/0")).assert(200, &format!("href=\"{topic}/0/0/value\""));
+    let file = browser.get(&format!("{topic}/0/0/value"));
+    assert_eq!(file.header("content-disposition"), "attachment; filename=\"console-escape-0-0.bin\"");
+    assert_eq!(file.header("content-type"), "application/octet-stream");
+    assert!(file.0.ends_with(&format!("\r\n\r\n{SCRIPT}")), "{}", file.0);
+    browser.get(&format!("{topic}/0/1/value")).assert(404, "</html>");
     // A panic would end the observer.
     let max = u64::MAX;
     for path in [format!("/0/{max}"), format!("/messages?at={max}"), format!("?skip={max}"), "/4294967295".into()] {
@@ -196,6 +203,16 @@ fn a_user_has_the_rights_of_the_cluster_and_is_named_in_the_audit_log() {
     }
     browser.post("/topics", "name=console-rights&partitions=1").assert(303, "location: /login");
     browser.log_in("console-ana").assert(303, "; HttpOnly; Secure; SameSite=Strict");
+    let own = &browser.cookie;
+    let large = "x".repeat(30_000);
+    for cookie in [
+        format!("city=Zürich; {own}"),
+        format!("a=b\r\ncookie: {own}"),
+        format!("{own}0; nameless; {own}; c=\"d"),
+        format!("large={large}; {own}"),
+    ] {
+        Browser { cookie, ..browser.clone() }.get("/topics").assert(200, "console-ana");
+    }
 
     browser.act("/topics", "name=console-rights&partitions=1").assert(200, "Created console-rights");
     let audit = quorate(cluster, &["audit", "show", "--output", "json"]).ok().text();
@@ -206,8 +223,8 @@ fn a_user_has_the_rights_of_the_cluster_and_is_named_in_the_audit_log() {
     }
 
     run(cluster, "produce console-rights", "top-secret");
-    let pages = ["/topics/default/console-rights/messages", "/topics/default/console-rights/0/0"];
-    for page in pages.map(|path| browser.get(path)) {
+    let pages = ["messages", "0/0", "0/0/value"].map(|page| format!("/topics/default/console-rights/{page}"));
+    for page in pages.iter().map(|path| browser.get(path)) {
         assert!(page.0.contains("FORBIDDEN") && !page.0.contains("top-secret"), "{}", page.0);
     }
     run(cluster, "acl grant console-ana consume --topic console-rights", "");
@@ -227,8 +244,12 @@ fn a_user_has_the_rights_of_the_cluster_and_is_named_in_the_audit_log() {
 #[test]
 fn a_token_opens_a_session_that_ends_when_the_token_expires() {
     let (mut cluster, issuer) = (security::fixture::separate(), Issuer::generate());
+    let config = cluster.files().config("observer-2");
+    let settings = std::fs::read_to_string(&config).expect("a file");
+    std::fs::write(&config, format!("console_url = '{PROXY}/q'\n{settings}")).expect("writable");
     issuer.configure(&mut cluster);
     run(&cluster, "acl grant jwt:svc describe --topic orders", "");
+    the_console_works_behind_a_proxy(&cluster, &issuer.token(Duration::from_secs(600)));
     let mut browser = Browser::new(&cluster, 1);
     let forged = Issuer::generate().token(Duration::from_secs(600));
     browser.post("/login", &format!("token={forged}")).assert(401, "did not accept");
@@ -243,6 +264,25 @@ fn a_token_opens_a_session_that_ends_when_the_token_expires() {
     });
     let expired = until("the end of the session", || Some(browser.get("/topics")).filter(|page| page.status() != 200));
     expired.assert(303, "location: /login");
+}
+
+fn the_console_works_behind_a_proxy(cluster: &Cluster, token: &str) {
+    let mut browser = Browser { origin: PROXY.into(), ..Browser::new(cluster, 2) };
+    until("the console", || std::net::TcpStream::connect(browser.address).ok());
+    browser.get("/q").assert(303, "location: /q/login");
+    browser.get("/q/login").assert(200, "action=\"/q/login\"");
+    let form = format!("token={token}");
+    Browser { origin: "https://evil.example".into(), ..browser.clone() }.post("/q/login", &form).assert(403, "Nothing");
+    let login = until("the login", || Some(browser.post("/q/login", &form)).filter(|reply| reply.status() == 303));
+    login.assert(303, "; Path=/q; ");
+    browser.cookie = login.between("\r\nset-cookie: ", ";").to_owned();
+    // A proxy may also remove the prefix.
+    for path in ["/q/topics", "/topics"] {
+        let page = browser.get(path);
+        page.assert(200, "href=\"/q/console.css\"");
+        let mut unprefixed = page.0.split(' ').filter(|word| word.contains("=\"/") && !word.contains("=\"/q/"));
+        assert!(unprefixed.all(|attribute| attribute.starts_with("value=")), "{}", page.0);
+    }
 }
 
 #[test]

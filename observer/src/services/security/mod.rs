@@ -16,7 +16,7 @@ use quorate_host::security::{derive_verifiers, Access};
 use quorate_observer_core::observer::event::AdminRequest;
 use quorate_proto::access::{
     check_password, AccessPolicy, AclRule, PasswordVerifiers, PolicyChange, Principal, Resource, Right, RoleName,
-    UserName,
+    Subject, UserName,
 };
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::status::status;
@@ -197,7 +197,13 @@ impl Security for SecurityService {
 
     async fn grant(&self, call: Call<v1::GrantRequest>) -> Reply<PolicyChangeResponse> {
         let change = |request: v1::GrantRequest| async move {
-            Ok((PolicyChange::Grant(parse_rules(request.rules)?), request.operation_id))
+            let rules = parse_rules(request.rules)?;
+            for rule in &rules {
+                if let Subject::Principal(principal) = rule.subject() {
+                    self.core.config.jwt.check_can_authenticate(principal)?;
+                }
+            }
+            Ok((PolicyChange::Grant(rules), request.operation_id))
         };
         self.as_admin(call, change).await
     }
@@ -226,6 +232,7 @@ impl Security for SecurityService {
     async fn add_to_role(&self, call: Call<v1::RoleMembersRequest>) -> Reply<PolicyChangeResponse> {
         let change = |request: v1::RoleMembersRequest| async move {
             let (role, principals) = parse_members(&request)?;
+            principals.iter().try_for_each(|principal| self.core.config.jwt.check_can_authenticate(principal))?;
             Ok((PolicyChange::AddToRole { role, principals }, request.operation_id))
         };
         self.as_admin(call, change).await
