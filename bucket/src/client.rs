@@ -26,6 +26,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 const MARKER: &str = "marker";
 /// S3 lists or deletes this many objects in one request.
 const OBJECTS_PER_REQUEST: usize = 1_000;
+const BULK_DELETE_HINT: &str =
+    "if the store lacks S3's DeleteObjects, set disable_bulk_delete=true in its URL, or AWS_DISABLE_BULK_DELETE=true";
 
 /// A folder in an object store. All names are relative to it, so nothing outside it can be touched. Clones share their
 /// connections. The methods need a tokio runtime.
@@ -241,7 +243,12 @@ impl Bucket {
     /// `Unavailable`.
     pub async fn delete(&self, names: &[String]) -> Result<(), BucketError> {
         for names in names.chunks(OBJECTS_PER_REQUEST) {
-            self.retries.run(|| self.delete_once(names)).await?;
+            self.retries.run(|| self.delete_once(names)).await.map_err(|error| match error {
+                BucketError::Unavailable(what) if self.local_root().is_none() => {
+                    BucketError::Unavailable(format!("{what}; {BULK_DELETE_HINT}"))
+                }
+                error => error,
+            })?;
         }
         Ok(())
     }

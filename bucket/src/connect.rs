@@ -12,13 +12,14 @@ use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
 use url::Url;
 
 /// The parameters of an `s3://` URL. None of them is a secret, because the URL appears in logs.
-const PARAMETERS: [&str; 6] = [
+const PARAMETERS: [&str; 7] = [
     "endpoint",
     "region",
     "virtual_hosted_style_request",
     "server_side_encryption",
     "sse_kms_key_id",
     "sse_bucket_key_enabled",
+    "disable_bulk_delete",
 ];
 /// The library repeats a request after a brief failure. Longer outages are left to the callers.
 const RETRIES: usize = 2;
@@ -39,6 +40,10 @@ pub(crate) struct Connection {
 /// An error never repeats the URL, which might contain a secret by mistake.
 pub(crate) fn connect(url: &str) -> Result<Connection, String> {
     const FORMS: &str = "use s3://BUCKET/PREFIX or file:///FOLDER";
+    // The parser would drop these without an error.
+    if url.contains('#') || url.contains(char::is_control) {
+        return Err("it must not contain `#` or a control character".to_owned());
+    }
     let url = Url::parse(url).map_err(|error| format!("{error}; {FORMS}"))?;
     if !url.username().is_empty() || url.password().is_some() {
         return Err("it must not contain credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned());
@@ -46,6 +51,7 @@ pub(crate) fn connect(url: &str) -> Result<Connection, String> {
     let prefix = Path::from_url_path(url.path()).map_err(|error| error.to_string())?;
     match (url.scheme(), url.host_str()) {
         ("s3", Some(_)) if url.port().is_some() => Err("name the server with ?endpoint=http://HOST:PORT".to_owned()),
+        ("s3", Some(_)) if url.path().contains('&') => Err("the first parameter must follow `?`, not `&`".to_owned()),
         ("s3", Some(bucket)) => {
             let store = Arc::new(s3(&url)?.with_bucket_name(bucket).build().map_err(|error| error.to_string())?);
             Ok(Connection { store, prefix, origin: format!("s3://{bucket}"), folder: None })
@@ -64,7 +70,15 @@ fn s3(url: &Url) -> Result<AmazonS3Builder, String> {
     for (name, value) in url.query_pairs() {
         let key = name.parse().ok().filter(|_| PARAMETERS.contains(&&*name));
         let key = key.ok_or_else(|| format!("unknown parameter `{name}`; use {}", PARAMETERS.join(", ")))?;
+        if url.query_pairs().filter(|(other, _)| *other == name).count() > 1 {
+            return Err(format!("the parameter `{name}` is given more than once"));
+        }
         builder = builder.with_config(if key == Key::Endpoint { Key::S3Endpoint } else { key }, value);
+    }
+    let setting = |name: &str| builder.get_config_value(&name.parse().ok()?);
+    let uses_kms = setting("server_side_encryption").is_some_and(|kind| kind.starts_with("aws:kms"));
+    if setting("sse_kms_key_id").is_some() && !uses_kms {
+        return Err("sse_kms_key_id has no effect without server_side_encryption=aws:kms".to_owned());
     }
     // The library panics if it cannot build a request's URL or headers, so check what goes into them.
     let is_name = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
@@ -82,6 +96,7 @@ fn s3(url: &Url) -> Result<AmazonS3Builder, String> {
                 && at.username().is_empty()
                 && at.password().is_none()
                 && at.query().is_none()
+                && at.fragment().is_none()
         };
         let endpoint =
             Url::parse(&endpoint).ok().filter(is_http).ok_or("the endpoint must be http[s]://HOST[:PORT]")?;

@@ -25,12 +25,27 @@ fn a_wrong_url_is_explained_without_repeating_its_secrets() {
         ("s3://localhost:9000/archive", "?endpoint="),
         ("s3://archive?endpoint=localhost:9000", "http[s]://"),
         ("s3://archive?endpoint=http://:hunter2@localhost", "http[s]://"),
+        ("s3://archive/a#hunter2?endpoint=http://localhost", "`#`"),
+        ("file:///archive#1", "`#`"),
+        ("file:///arch\tive", "control character"),
+        ("s3://archive/a&region=b", "must follow `?`"),
+        ("s3://archive?region=a&region=b", "more than once"),
+        ("s3://archive?endpoint=http://localhost/%23a", "http[s]://"),
+        ("s3://archive?sse_kms_key_id=k", "no effect"),
+        ("s3://archive?disable_bulk_delete=perhaps", "perhaps"),
         ("s3://archive?region=eu west", "letters"),
         ("s3://archive?server_side_encryption=rot13", "rot13"),
     ] {
         let error = Bucket::open(url).err().expect(url).to_string();
         assert!(error.contains(hint) && !error.contains("hunter2"), "{url}: {error}");
     }
+}
+
+#[test]
+fn every_documented_parameter_is_accepted() {
+    let encryption = "server_side_encryption=aws:kms&sse_kms_key_id=k&sse_bucket_key_enabled=true";
+    let server = "endpoint=http://localhost:1&region=r&virtual_hosted_style_request=false&disable_bulk_delete=true";
+    Bucket::open(&format!("s3://archive/a?{server}&{encryption}")).unwrap();
 }
 
 #[test]
