@@ -22,6 +22,31 @@ tests:
               summary: The observers have no leader, so no lease is renewed.
               runbook_url: https://example.com/docs/runbooks/observers-lost.md
 
+  - name: a certificate of one day alerts only near its end, and one of a year three days before
+    interval: 1m
+    input_series:
+      - { series: 'quorate_tls_certificate_expiry_days{instance="short"}', values: 0.99 0.05 }
+      - { series: 'quorate_tls_certificate_validity_days{instance="short"}', values: 1 1 }
+      - { series: 'quorate_tls_certificate_expiry_days{instance="long"}', values: 31 2 }
+      - { series: 'quorate_tls_certificate_validity_days{instance="long"}', values: 365 365 }
+      - { series: 'quorate_tls_ca_expiry_days{instance="short"}', values: 2 2 }
+      - { series: 'quorate_tls_ca_validity_days{instance="short"}', values: 2 2 }
+    alert_rule_test:
+      - { alertname: QuorateCertificateExpiring, eval_time: 0m }
+      - { alertname: QuorateCaExpiring, eval_time: 0m }
+      - { alertname: QuorateCertificateAboutToExpire, eval_time: 0m }
+      - alertname: QuorateCertificateAboutToExpire
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { instance: short, severity: critical }
+            exp_annotations:
+              summary: The certificate or the CA of short expires within 3 days.
+              runbook_url: docs/runbooks/certificates.md
+          - exp_labels: { instance: long, severity: critical }
+            exp_annotations:
+              summary: The certificate or the CA of long expires within 3 days.
+              runbook_url: docs/runbooks/certificates.md
+
   - name: only the observer leader decides that a node is down
     interval: 15s
     input_series:

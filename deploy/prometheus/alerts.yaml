@@ -201,10 +201,13 @@ groups:
           runbook_url: '{{ or $externalLabels.quorate_docs "docs" }}/runbooks/object-damaged.md'
 
   # A process cannot restart with broken files, and cannot connect with an expired certificate.
+  # A short-lived certificate alerts only near the end of its validity, when its renewal is overdue.
   - name: quorate-certificates
     rules:
       - alert: QuorateCertificateExpiring
-        expr: quorate_tls_certificate_expiry_days < 30
+        expr: >-
+          quorate_tls_certificate_expiry_days < 30
+          unless quorate_tls_certificate_expiry_days > quorate_tls_certificate_validity_days / 5
         labels:
           severity: warning
         annotations:
@@ -212,7 +215,9 @@ groups:
           runbook_url: '{{ or $externalLabels.quorate_docs "docs" }}/runbooks/certificates.md'
 
       - alert: QuorateCaExpiring
-        expr: min by (cluster) (quorate_tls_ca_expiry_days) < 30
+        expr: >-
+          min by (cluster) (quorate_tls_ca_expiry_days < 30
+          unless quorate_tls_ca_expiry_days > quorate_tls_ca_validity_days / 5)
         labels:
           severity: warning
         annotations:
@@ -220,7 +225,11 @@ groups:
           runbook_url: '{{ or $externalLabels.quorate_docs "docs" }}/runbooks/certificates.md'
 
       - alert: QuorateCertificateAboutToExpire
-        expr: quorate_tls_certificate_expiry_days < 3 or quorate_tls_ca_expiry_days < 3
+        expr: >-
+          (quorate_tls_certificate_expiry_days < 3
+          unless quorate_tls_certificate_expiry_days > quorate_tls_certificate_validity_days / 10)
+          or (quorate_tls_ca_expiry_days < 3
+          unless quorate_tls_ca_expiry_days > quorate_tls_ca_validity_days / 10)
         labels:
           severity: critical
         annotations:

@@ -196,6 +196,9 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
                 .map_err(|fault| CliError::usage(format!("--observers or QUORATE_OBSERVERS: {fault}")))?;
         }
     }
+    if is_node || matches!(command, Command::Topic(topic::args::TopicCommand::Recover(_))) {
+        hide_new_files_from_other_users();
+    }
     match command {
         Command::Dev(args) => block_on(dev::run(&args, output)),
         Command::Server(args) => server::run(&args),
@@ -248,6 +251,12 @@ pub fn run(Cli { global, command }: Cli, output: &Output) -> Result<ExitCode, Cl
             Err(error) => Err(CliError::error(format!("cannot write to {}: {error}", out.display()))),
         },
     }
+}
+
+/// For the commands that write records to disk. The umask still decides about the group's access.
+fn hide_new_files_from_other_users() {
+    use rustix::{fs::Mode, process::umask};
+    umask(umask(Mode::RWXO) | Mode::RWXO);
 }
 
 /// Runs an asynchronous command on a new runtime.

@@ -134,7 +134,7 @@ fn read_marker(files: &FileLayout, display_path: &Path) -> Result<Option<Cluster
             let foreign = fs::read_dir(&files.root)
                 .map_err(|e| CliError::error(format!("cannot read {}: {e}", display_path.display())))?
                 .flatten()
-                .any(|entry| entry.file_name() != "lock");
+                .any(|entry| entry.file_name() != "lock" && entry.file_name() != provision::LOST_AND_FOUND);
             if foreign {
                 let display_path = display_path.display();
                 return Err(CliError::error(format!(
@@ -339,6 +339,8 @@ mod tests {
     fn a_directory_keeps_its_number_of_nodes() {
         let dir = tempfile::tempdir().expect("a directory");
         let ports = quorate_ops::dev_layout::ReservedPorts::find().expect("ports");
+        // The directory may be the root of a new volume.
+        fs::create_dir(dir.path().join("lost+found")).expect("writable");
         let nodes = |nodes| {
             Setup::prepare(&DevArgs { nodes, ..args(dir.path(), ports.ports.base) }).expect("prepared").ports.nodes
         };

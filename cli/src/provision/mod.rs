@@ -24,6 +24,8 @@ use crate::support::error::CliError;
 pub const ADMIN: &str = "admin";
 /// The default folder below which each process keeps its data.
 pub const DATA_DIR: &str = "/var/lib/quorate";
+/// The folder that `mkfs` creates. A volume with nothing else counts as empty.
+pub const LOST_AND_FOUND: &str = "lost+found";
 /// How long a new CA is valid.
 pub const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
 /// How long a new certificate is valid by default.
@@ -43,7 +45,8 @@ pub fn create_folder(path: &Path) -> Result<(), CliError> {
 
 /// Fails if `path` exists and is not an empty folder.
 pub fn check_unused(path: &Path) -> Result<(), CliError> {
-    if path.exists() && path.read_dir().map_or(true, |mut entries| entries.next().is_some()) {
+    let is_used = |entries: std::fs::ReadDir| entries.flatten().any(|entry| entry.file_name() != LOST_AND_FOUND);
+    if path.exists() && path.read_dir().map_or(true, is_used) {
         return Err(CliError::error(format!("{} exists and is not empty; nothing was written", path.display())));
     }
     Ok(())

@@ -98,9 +98,10 @@ pub fn parse_time_relative(text: &str, now: i64, shift: fn(i64, i64) -> Option<i
     })
 }
 
-/// Formats microseconds since the Unix epoch as `2026-01-31 09:30:00.123Z`.
+/// Formats microseconds since the Unix epoch as `2026-01-31 09:30:00.123Z`. Zero means that there is no time.
 pub fn format_timestamp(micros: i64) -> String {
     match Timestamp::from_microsecond(micros) {
+        _ if micros == 0 => "-".to_owned(),
         Ok(at) => at.strftime("%Y-%m-%d %H:%M:%S%.3fZ").to_string(),
         Err(_) => format!("{micros} µs"),
     }
@@ -149,6 +150,7 @@ mod tests {
         assert_eq!(parse_timestamp("1970-01-01T00:00:00Z"), Some(0));
         let micros = parse_timestamp("2024-02-29T23:59:59.250Z").expect("parses");
         assert_eq!(micros, 1_709_251_199_250_000);
+        assert_eq!(format_timestamp(0), "-");
         assert_eq!(format_timestamp(micros), "2024-02-29 23:59:59.250Z");
         assert_eq!(parse_timestamp("2024-13-01T00:00:00Z"), None);
         assert_eq!(parse_timestamp("2024-03-01T05:29:59.250+05:30"), Some(micros));

@@ -19,6 +19,9 @@ pub async fn monitor_certificates(tls: NodeTls) {
         let (status, now) = (tls.status(), SystemTime::now());
         metrics::gauge!("quorate_tls_certificate_expiry_days").set(status.certificate.days_left(now));
         metrics::gauge!("quorate_tls_ca_expiry_days").set(status.authority.days_left(now));
+        let days = |info| validity(info).as_secs_f64() / 86_400.0;
+        metrics::gauge!("quorate_tls_certificate_validity_days").set(days(&status.certificate));
+        metrics::gauge!("quorate_tls_ca_validity_days").set(days(&status.authority));
         metrics::gauge!("quorate_tls_reload_failed").set(u8::from(status.reload_failure.is_some()));
         let alarms = alarms(&status, now);
         if alarms != logged || logged_at.elapsed() >= REPEAT_INTERVAL {
@@ -31,11 +34,14 @@ pub async fn monitor_certificates(tls: NodeTls) {
     }
 }
 
+fn validity(info: &CertificateInfo) -> Duration {
+    info.not_after.duration_since(info.not_before).unwrap_or_default()
+}
+
 fn alarms(status: &TlsStatus, now: SystemTime) -> Vec<String> {
     let expiry = |what: &str, info: &CertificateInfo| {
-        let validity = info.not_after.duration_since(info.not_before).unwrap_or_default();
         let verb = if now > info.not_after { "expired" } else { "expires" };
-        (now + EXPIRY_NOTICE.min(validity / 5) >= info.not_after)
+        (now + EXPIRY_NOTICE.min(validity(info) / 5) >= info.not_after)
             .then(|| format!("{what} `{}` {verb} at {}", info.subject, format_time(info.not_after)))
     };
     let broken = status.reload_failure.as_ref().map(|error| format!("the TLS files on disk are not in use: {error}"));

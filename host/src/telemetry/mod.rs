@@ -10,7 +10,7 @@ mod process;
 mod rate_limit;
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -98,7 +98,8 @@ pub fn init_logs(target: &LogTarget, filter: &str, format: LogFormat) -> Result<
     };
     // Drop lines that cannot be written. The default reports the failure on stderr, and panics if that fails too.
     let lines = tracing_subscriber::fmt::layer().log_internal_errors(false).with_writer(writer);
-    let lines = if *target == LogTarget::Stderr { lines } else { lines.with_ansi(false) };
+    let is_terminal = *target == LogTarget::Stderr && io::stderr().is_terminal();
+    let lines = if is_terminal { lines } else { lines.with_ansi(false) };
     let layout = tracing_subscriber::fmt::format().with_target(false);
     // `try_init` fails only if a subscriber is already installed, as in tests that run several nodes in one process.
     let _ = match format {
@@ -271,6 +272,18 @@ const HOST_METRICS: &[Metric] = &[
         kind: MetricKind::Gauge,
         unit: Unit::Count,
         help: "Days until the first CA in its chain expires",
+    },
+    Metric {
+        name: "quorate_tls_certificate_validity_days",
+        kind: MetricKind::Gauge,
+        unit: Unit::Count,
+        help: "Days from the start to the end of the validity of this process's certificate",
+    },
+    Metric {
+        name: "quorate_tls_ca_validity_days",
+        kind: MetricKind::Gauge,
+        unit: Unit::Count,
+        help: "The same for the first CA in its chain to expire",
     },
     Metric {
         name: "quorate_tls_reload_failed",

@@ -93,7 +93,8 @@ fn load(args: &ConfigArgs) -> Result<(Vec<Setting>, Result<LoadedTls, String>), 
             let checked = loaded
                 .value
                 .validate()
-                .and_then(|()| loaded.value.load_security())
+                .and_then(|()| crate::commands::observer::console_proxy(&loaded.value))
+                .and_then(|_| loaded.value.load_security())
                 .and_then(|_| loaded.value.load_tls());
             Ok((loaded.settings, checked.map_err(|e| e.to_string())))
         }
@@ -106,22 +107,23 @@ pub fn to_json(settings: &[Setting]) -> Value {
     json!({"schema": "quorate.config.v1", "settings": settings.iter().map(one).collect::<Value>()})
 }
 
-/// The table truncates values to this many characters.
-const VALUE_MAX: usize = 20;
+/// The width of a column of values. A longer value shifts the rest of its line, and is never truncated or wrapped.
+const VALUE_WIDTH: usize = 20;
 
 fn show(settings: &[Setting], output: &Output) {
     if output.json {
         output.json(&to_json(settings));
         return;
     }
-    // One long value would squeeze all other columns. The JSON output is not truncated.
-    let short = |value: &String| match value.char_indices().nth(VALUE_MAX) {
-        Some((end, _)) => format!("{}…", &value[..end]),
-        None => value.clone(),
+    let key_width = settings.iter().map(|setting| setting.key.len()).max().unwrap_or_default();
+    let print = |key: &str, value: Option<&str>, default: Option<&str>, source: &str| {
+        let [value, default] = [value, default].map(|text| text.unwrap_or("-"));
+        output.line(&format!("{key:<key_width$}  {value:<VALUE_WIDTH$}  {default:<VALUE_WIDTH$}  {source}"));
     };
-    let or_dash = |value: &Option<String>| value.as_ref().map_or_else(|| "-".to_owned(), short);
-    let row = |s: &Setting| vec![s.key.clone(), or_dash(&s.value), or_dash(&s.default), s.source.to_string()];
-    output.table(&["key", "value", "default", "source"], settings.iter().map(row).collect(), &[]);
+    print("KEY", Some("VALUE"), Some("DEFAULT"), "SOURCE");
+    for setting in settings {
+        print(&setting.key, setting.value.as_deref(), setting.default.as_deref(), &setting.source.to_string());
+    }
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ fn position(letter: &DeadLetter) -> String {
 /// The start of some bytes, as escaped text.
 fn printable(bytes: &[u8]) -> String {
     let shown = match std::str::from_utf8(bytes) {
-        Ok(text) => escape(quorate_proto::groups::truncate(text, SHOWN_BYTES)),
+        Ok(text) => escape(&quorate_proto::groups::truncate(text, SHOWN_BYTES).replace('\\', r"\\")),
         Err(_) => bytes[..bytes.len().min(SHOWN_BYTES)].escape_ascii().to_string(),
     };
     if bytes.len() > SHOWN_BYTES {
@@ -264,6 +264,11 @@ There are more; continue with --from 9.";
             assert!(text.contains(r"\u{1b}") && !text.contains(['\x1b', '\r']), "{text}");
             assert!(text.lines().all(|line| line.chars().count() <= TEXT_WIDTH), "{text}");
         }
+    }
+
+    #[test]
+    fn a_byte_does_not_look_like_the_text_of_its_escape() {
+        assert_eq!([printable(b"\xff"), printable(br"\xff")], [r"\xff", r"\\xff"]);
     }
 
     #[test]

@@ -89,6 +89,10 @@ fn the_folders_of_cluster_init_start_a_secure_cluster() {
     assert_ne!(quorate_offline(&["topic", "list", "--observers", &observers, "--timeout", "1s"]).code(), 0);
     printed += &fs::read_to_string(&log).expect("a log");
     assert!(keys.iter().all(|key| !printed.contains(key)), "a private key was printed");
+    assert!(!printed.contains('\x1b'), "a log in a file has colour codes");
+    assert!(printed.contains(written["cluster_id"].as_str().expect("an ID")) && !printed.contains('…'), "{printed}");
+    let open = Command::new("find").arg(&data).args(["-perm", "/007"]).output().expect("find runs");
+    assert_eq!(String::from_utf8_lossy(&open.stdout), "", "other users can access these");
 }
 
 #[test]
@@ -96,6 +100,10 @@ fn an_issued_certificate_identifies_its_user_and_is_not_overwritten() {
     let cluster = shared();
     let user = User::new(cluster, "issued");
     assert_eq!(user.quorate(&["whoami", "--output", "json"]).ok().json()["principal"], "issued");
+    for change in ["acl grant User:issued publish --topic t", "role add ops User:issued"] {
+        let refused = quorate(cluster, &change.split(' ').collect::<Vec<_>>());
+        assert!(refused.code() != 0 && refused.stderr.contains("INVALID_ARGUMENT"), "{}", refused.stderr);
+    }
     let (ca, folder) = (cluster.files().ca(), cluster.files().certificates("issued"));
     let inspected = quorate(cluster, &["cert", "inspect", text(&folder.join("cert.pem"))]).ok().text();
     assert!(inspected.contains("user issued of cluster"), "{inspected}");
