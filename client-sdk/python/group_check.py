@@ -25,8 +25,8 @@ received = set()  # (member, partition, value, attempt)
 
 def join(name):
     def handler(partition, record, attempt):
-        received.add((name, partition, record.value.decode(), attempt))
-        if record.value == b"poison":
+        received.add((name, partition, record.value.decode().strip(), attempt))
+        if record.value.strip() == b"poison":
             raise ValueError("not an order")
 
     # With the longest revoke timeout, a partition moves only if its owner releases it.
@@ -57,7 +57,7 @@ def publish(partition, value):
 
 def consumed():
     """Waits until nothing is unacknowledged, and returns the deliveries since the last call."""
-    until("there is no lag", lambda states: all(state.lag == 0 for state in states))
+    until("there is no lag", lambda states: all(state.HasField("lag") and state.lag == 0 for state in states))
     deliveries = set(received)
     received.clear()
     return deliveries
@@ -88,6 +88,13 @@ def main():
     except Refusal as refusal:
         assert refusal.reason == "STALE_MEMBER", refusal
 
+    forged = offsets_pb2.ClaimRequest(partition=PARTITIONS[0], group=GROUP, member="forger", grant=dict(epoch=2**64 - 1))
+    try:
+        cluster.call(Offsets, "Claim", forged)
+        raise SystemExit("an invented grant was accepted")
+    except Refusal as refusal:
+        assert refusal.reason == "STALE_MEMBER", refusal
+
     first.stop()
     members[first].result()
     check_owners("three", {"second"})
@@ -97,7 +104,9 @@ def main():
     assert consumed() == {("second", 0, "poison", 1), ("second", 0, "poison", 2), ("second", 0, "four", 1)}
     cluster.call(Offsets, "Requeue", offsets_pb2.RequeueRequest(partition=PARTITIONS[0], group=GROUP, offset=offset))
     assert consumed() == {("second", 0, "four", 1)}
-    print("python: two members shared 3 partitions; a stale commit was refused; 1 dead letter; 1 record requeued")
+    publish(PARTITIONS[0], "poison".ljust((1 << 20) - 64))
+    assert consumed() == {("second", 0, "poison", 1), ("second", 0, "poison", 2)}
+    print("python: two members shared 3 partitions; a stale commit was refused; 2 dead letters; 1 record requeued")
 
 
 try:

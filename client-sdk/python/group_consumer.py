@@ -25,6 +25,7 @@ TEMPORARY = {"NOT_LEADER", "NO_LEADER", "FENCED", "HANDOFF", "BUSY", "DEGRADED",
 REJOIN = {"NOT_LEADER", "NO_LEADER", "BUSY", "STALE_MEMBER"}
 KEEP_ALIVE = [("grpc.keepalive_time_ms", 1000), ("grpc.http2.ping_timeout_ms", 2000)]
 CALL_SECONDS = 60
+RECORD_MAX, RECORD_OVERHEAD, HEADERS_MAX = 1 << 20, 64, 256
 
 
 class Refusal(Exception):
@@ -209,9 +210,9 @@ class Owner(threading.Thread):
         request = offsets_pb2.DescribeOffsetsRequest(partition=self.partition, group=self.identity.group)
         return self.cluster.call(Offsets, "DescribeOffsets", request).progress
 
-    def fetch(self, offset):
+    def fetch(self, offset, partition=None):
         request = log_pb2.FetchRequest(
-            partition=self.partition, offset=offset, min_bytes=1, max_wait_ms=500, as_records=True
+            partition=partition or self.partition, offset=offset, min_bytes=1, max_wait_ms=500, as_records=True
         )
         response = self.cluster.call(Log, "Fetch", request)
         return response.records.records, response.next_offset
@@ -242,15 +243,31 @@ class Owner(threading.Thread):
         if start < end:
             self.commit(acks=[dict(start=start, end=end)])
 
-    def deliver_requeued(self, offset):
+    def read_one(self, offset, partition=None):
         try:
-            records, _ = self.fetch(offset)
+            records, _ = self.fetch(offset, partition)
         except Refusal as refusal:
             if refusal.reason != "OFFSET_OUT_OF_RANGE":
                 raise
-            records = []
-        if records and records[0].offset == offset:
-            self.deliver(records[0], self.progress(), requeued_acks=[offset])
+            return None
+        return records[0] if records and records[0].offset == offset else None
+
+    def read_copy(self, progress, offset):
+        """Rebuilds a record that retention has deleted from its dead letter."""
+        ids = [copy.dead_letter for copy in progress.copies if copy.offset == offset]
+        record = ids and self.read_one(ids[0], log_pb2.Partition(topic=f"dlq/{self.identity.group}"))
+        if record:
+            own = max(index for index, header in enumerate(record.headers) if header.name == "dlq.group")
+            keys = [header.value for header in record.headers[own:] if header.name == "dlq.idempotency_key"]
+            record.offset, record.idempotency_key = offset, b"".join(keys)
+            del record.headers[own:]
+        return record
+
+    def deliver_requeued(self, offset):
+        progress = self.progress()
+        record = self.read_one(offset) or self.read_copy(progress, offset)
+        if record:
+            self.deliver(record, progress, requeued_acks=[offset])
         else:
             logging.error("the requeued record %s/%s is no longer in the log", self.grant.partition, offset)
             self.commit(requeued_acks=[offset])
@@ -286,7 +303,7 @@ class Owner(threading.Thread):
         self.commit(**ack)
 
     def publish_dead_letter(self, record, attempts, dead_letter_id):
-        """Follows docs/reference/formats.md, "Dead letter", except that it does not truncate a record at a limit."""
+        """Follows docs/reference/formats.md, "Dead letter"."""
         group, topic, number = self.identity.group, self.identity.topic, self.grant.partition
         route = self.cluster.topic(topic)
         topic_id, origin_id = route.topic_id.hex(), route.origin_id.hex()
@@ -301,8 +318,14 @@ class Owner(threading.Thread):
             letter.headers.add(name="dlq.idempotency_key", value=record.idempotency_key)
         for f in (f for retry in self.progress().retries if retry.offset == record.offset for f in retry.failures):
             letter.headers.add(name="dlq.failure", value=f"{f.attempt}\t{f.at_us}\t{f.member}\t{f.reason}".encode())
+        # The protobuf encoding of a header is longer than the stored one.
+        if letter.ByteSize() + RECORD_OVERHEAD > RECORD_MAX or len(letter.headers) > HEADERS_MAX:
+            letter.value = b""
+            del letter.headers[: len(record.headers)]
+            letter.headers.add(name="dlq.truncated", value=b"true")
         self.cluster.ensure_topic(f"dlq/{group}", 1)
         request = log_pb2.PublishRequest(partition=dict(topic=f"dlq/{group}"), records=dict(records=[letter]))
         for exception in self.cluster.call(Log, "PublishOnce", request).receipt.exceptions:
-            if exception.HasField("refused"):
+            # After a conflict, an earlier owner has stored it, and only one of the two copies is truncated.
+            if exception.HasField("refused") and exception.refused.reason != common_pb2.KEY_CONFLICT:
                 raise Refusal(exception.refused)

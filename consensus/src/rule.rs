@@ -117,6 +117,8 @@ pub enum Rule {
     OffsetsAckGaps,
     /// G3: a claim is not applied before the reset that its grant names.
     ResetBeforeClaim,
+    /// G3: a reset that moves forwards, or skips a record, keeps the other acknowledgements.
+    SkipKeepsAcks,
     /// T3: a replica deletes its copy of a record only after the log has recorded the upload.
     UploadBeforeLocalTrim,
     /// T4: a sweep spares the objects of later jobs, which a newer leader may have committed.

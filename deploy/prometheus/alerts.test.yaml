@@ -162,3 +162,22 @@ tests:
               summary: n1 has found a missing or corrupt object.
               runbook_url: docs/runbooks/object-damaged.md
       - { alertname: QuorateObjectDamaged, eval_time: 70m }
+
+  - name: records that were deleted unread alert, also if the consumer has moved past them at once
+    interval: 15s
+    input_series:
+      - { series: 'quorate_group_deleted_unread_records{cluster="a", group="stopped"}', values: 900x4 }
+      - { series: 'quorate_group_deleted_unread_records{cluster="b", group="running"}', values: 0x4 }
+      - { series: 'quorate_group_deleted_unread_skipped_total{cluster="b"}', values: 0 0 7 7 7 }
+    alert_rule_test:
+      - alertname: QuorateGroupRecordsDeletedUnread
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { cluster: a, group: stopped, severity: critical }
+            exp_annotations:
+              summary: Retention has deleted records that stopped had not acknowledged.
+              runbook_url: docs/runbooks/group-lagging.md
+          - exp_labels: { cluster: b, severity: critical }
+            exp_annotations:
+              summary: Retention has deleted records that a group had not acknowledged.
+              runbook_url: docs/runbooks/group-lagging.md

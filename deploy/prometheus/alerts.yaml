@@ -257,6 +257,16 @@ groups:
           summary: 'The group {{ $labels.group }} is {{ $value | humanizeDuration }} behind.'
           runbook_url: '{{ or $externalLabels.quorate_docs "docs" }}/runbooks/group-lagging.md'
 
+      - alert: QuorateGroupRecordsDeletedUnread
+        expr: |
+          sum by (cluster, group) (quorate_group_deleted_unread_records) > 0
+          or sum by (cluster) (increase(quorate_group_deleted_unread_skipped_total[1h])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Retention has deleted records that {{ or $labels.group "a group" }} had not acknowledged.'
+          runbook_url: '{{ or $externalLabels.quorate_docs "docs" }}/runbooks/group-lagging.md'
+
       - alert: QuorateGroupMembersTimingOut
         expr: |
           sum by (cluster) (increase(quorate_group_removals_total{cause="session_timeout"}[15m]))

@@ -7,6 +7,7 @@ import pytest
 from confluent_kafka import ConsumerGroupState, ConsumerGroupTopicPartitions, KafkaError, TopicPartition
 
 from support import (
+    BOOTSTRAP,
     LIMIT,
     Connection,
     admin,
@@ -15,6 +16,7 @@ from support import (
     create_topic,
     error_code,
     fill,
+    message_class,
     quorate,
     quorate_json,
     take,
@@ -162,3 +164,100 @@ def test_groups_are_listed_described_and_deleted():
     assert (states(), [found.offset for found in offsets().topic_partitions]) == ([ConsumerGroupState.EMPTY], [2])
     delete()
     assert (states(), offsets().topic_partitions, error_code(delete)) == ([], [], KafkaError.GROUP_ID_NOT_FOUND)
+
+
+def traced(topic, offset):
+    """The state of a record of partition 0 in the topic's only group, and the actor of its latest event."""
+    (group,) = quorate_json("trace", topic, "--offset", f"0:{offset}")[0]["groups"]
+    return group["state"], group["events"][-1]["actor"]
+
+
+def execute(*command):
+    quorate(*command, "--plan", quorate_json(*command, check=False)[0]["plan"])
+
+
+def test_lag_and_trace_say_no_more_than_the_commits_do():
+    group, topic = unique("group"), create_topic()
+    fill(topic, 1, 10)
+    client = consumer(group, **{"client.id": "billing"})
+    client.subscribe([topic])
+    records = take(client, 4)
+    assert quorate_json("group", "lag", group)[0]["lag"] is None
+    for last in [1, 3]:
+        client.commit(records[last], asynchronous=False)
+    client.close()
+    actor = "anonymous@127.0.0.1 (Kafka client billing)"
+    assert [traced(topic, offset) for offset in [1, 3]] == [("committed", actor), ("acknowledged", actor)]
+    assert quorate_json("group", "lag", group)[0]["lag"] == 6
+
+
+def test_a_reset_by_a_tool_is_audited_and_can_be_undone():
+    group, topic, tool = unique("group"), create_topic(2), admin(**{"client.id": "tool"})
+    fill(topic, 2, 5)
+    execute("group", "reset", group, "--topic", topic, "--to", 3)
+    for offset in [0, 1, 5]:
+        altered = ConsumerGroupTopicPartitions(group, [TopicPartition(topic, 0, offset)])
+        assert not tool.alter_consumer_group_offsets([altered])[group].result().topic_partitions[0].error
+        record = quorate_json("audit", "export")[-1]
+        assert (record["subject"], record["effect"]) == (group, f"offsets by partition: 0: 3 -> {offset}")
+        assert record["principal"] == "anonymous@127.0.0.1" and record["arguments"].endswith("Kafka client tool")
+        assert committed(group, topic) == [offset, 3]
+        execute("group", "undo", group)
+        assert committed(group, topic) == [3, 3]
+
+
+def test_a_reader_outside_the_group_does_not_reverse_a_reset():
+    group, topic = unique("group"), create_topic()
+    fill(topic, 1, 10)
+    client = consumer(group)
+    client.assign([TopicPartition(topic, 0)])
+    records = take(client, 6)
+    client.commit(records[3], asynchronous=False)
+    execute("group", "reset", group, "--topic", topic, "--to", 1)
+    assert error_code(lambda: client.commit(records[5], asynchronous=False)) == KafkaError.UNKNOWN_MEMBER_ID
+    assert committed(group, topic) == [1]
+    client.assign([TopicPartition(topic, 0)])
+    client.commit(take(client, 1)[0], asynchronous=False)
+    assert committed(group, topic) == [2]
+    client.close()
+
+
+def test_a_group_leaves_one_topic_while_it_reads_another():
+    group, kept, left = unique("group"), create_topic(), create_topic(3)
+    execute("group", "reset", group, "--topic", left, "--to", 0, "--partition", "0,1")
+    member = Member(group, kept)
+    settle([member], 1)
+
+    def delete(topic, *partitions):
+        data = message_class("OffsetDeleteRequest").OffsetDeleteRequestTopic
+        named = [data.OffsetDeleteRequestPartition(partition_index=index) for index in partitions]
+        with Connection() as node:
+            response = node.call("OffsetDelete", 0, group_id=group, topics=[data(name=topic, partitions=named)])
+        return [partition.error_code for partition in response.topics[0].partitions]
+
+    assert delete(kept, 0) == [KafkaError.GROUP_SUBSCRIBED_TO_TOPIC]
+    assert delete(left, 0, 7) == [0, KafkaError.UNKNOWN_TOPIC_OR_PART]
+    assert committed(group, left) == [None, 0, None]
+    assert (delete(left, 1), committed(group, left)) == ([0], [])
+    assert (member.partitions(), member.revoked) == ([0], [])
+    member.client.close()
+
+
+@pytest.mark.parametrize("in_group", [True, False])
+def test_kcat_skips_no_record_of_a_re_created_topic(in_group, tmp_path):
+    group, topic, output = unique("group"), create_topic(), tmp_path / "values"
+    publish = lambda prefix, count: quorate("produce", topic, stdin="".join(f"{prefix}{n}\n" for n in range(count)))
+    has_read = lambda prefix, count: {f"{prefix}{n}" for n in range(count)} <= set(output.read_text().split())
+    publish("old", 100)
+    command = ["kcat", "-b", BOOTSTRAP, "-u", "-X", "auto.offset.reset=earliest", "-X", "heartbeat.interval.ms=200"]
+    command += ["-X", "auto.commit.interval.ms=200", *(["-G", group, topic] if in_group else ["-C", "-t", topic])]
+    with output.open("w") as values, subprocess.Popen(command, stdout=values) as kcat:
+        try:
+            until("the old records", lambda: has_read("old", 100))
+            execute("topic", "delete", topic)
+            create_topic(name=topic)
+            publish("new", 150)
+            # kcat may also end with an error, because it has seen that the topic is gone.
+            until("the new records", lambda: has_read("new", 150) or kcat.poll() not in (None, 0))
+        finally:
+            kcat.kill()

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::ResponseError;
+use parking_lot::Mutex;
 use quorate_host::security::{Access, Forwarded};
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::groups::GroupName;
@@ -17,6 +18,7 @@ use uuid::Uuid;
 use crate::cluster::{Cluster, Topic};
 use crate::error::KafkaError;
 use crate::groups::Coordinator;
+use crate::positions::Positions;
 
 /// The state that all connections share.
 pub(crate) struct Listener {
@@ -34,6 +36,8 @@ pub(crate) struct Call {
     pub caller: Caller,
     pub version: i16,
     pub client_id: StrBytes,
+    /// Those of the connection.
+    pub positions: Arc<Mutex<Positions>>,
 }
 
 /// The result of looking up a topic for a caller.

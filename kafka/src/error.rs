@@ -76,6 +76,8 @@ impl KafkaError {
             Reason::UnknownGroup => ResponseError::GroupIdNotFound,
             Reason::GroupActive => ResponseError::NonEmptyGroup,
             Reason::StaleMember => ResponseError::NotCoordinator,
+            // The commit is outdated. Every client reports this error as a failed commit.
+            Reason::PlanStale => ResponseError::UnknownMemberId,
             Reason::OffsetOutOfRange => ResponseError::OffsetOutOfRange,
             Reason::LimitExceeded => ResponseError::GroupMaxSizeReached,
             Reason::InvalidArgument => ResponseError::InvalidRequest,

@@ -4,6 +4,9 @@
 //! isolation levels read the same records.
 //!
 //! Kafka's response has no next offset. If a read ends in a gap, a made-up marker therefore moves the client across it.
+//!
+//! Clients keep their position when a topic is re-created, and would skip the new topic's first records. A client that
+//! is reading a topic when it is deleted is therefore told that its offset is out of range.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +23,7 @@ use tokio::time::{sleep_until, timeout_at, Instant};
 
 use crate::call::{Call, FoundTopic, NamedPartitions};
 use crate::error::KafkaError;
+use crate::positions::{FetchKey, Source};
 use crate::wire::records;
 
 /// The most bytes of records in a response, unless its only record is larger.
@@ -38,7 +42,10 @@ const LEADER_HINT_VERSION: i16 = 16;
 /// The progress of a request in one partition.
 struct Cursor {
     index: i32,
+    key: FetchKey,
     partition: Result<PartitionRef, KafkaError>,
+    /// Set once the partition has accepted the client's position, in this request or in the one that it continues.
+    source: Option<Source>,
     /// The next record to add.
     offset: Offset,
     max_bytes: usize,
@@ -52,10 +59,29 @@ impl Cursor {
     fn refresh(&mut self, call: &Call) {
         let Ok(partition) = &self.partition else { return };
         match call.broker().watermarks(&call.caller, partition) {
-            Ok(found) if (found.low..=found.high).contains(&self.offset) => self.watermarks = found,
+            Ok(found) if (found.low..=found.high).contains(&self.offset) => {
+                self.watermarks = found;
+                if self.source.is_none() {
+                    let probe = call.broker().deletion_probe(&call.caller, partition);
+                    self.source = probe.map(|probe| Source { partition: partition.clone(), probe });
+                }
+            }
             Ok(found) => (self.watermarks, self.partition) = (found, Err(ResponseError::OffsetOutOfRange.into())),
             Err(refusal) => self.partition = Err(KafkaError::of_partition(refusal)),
         }
+    }
+
+    /// The error to answer with. Without one, the connection remembers where the client continues.
+    fn finish(&mut self, call: &Call) -> Option<ResponseError> {
+        // Records that were read before an error are valid. The next fetch reports the error.
+        let error = self.partition.as_ref().err().filter(|_| self.batches.is_empty()).map(|error| error.kind);
+        // Offset 0 is right for any topic.
+        match self.source.take().filter(|_| self.offset > Offset::ZERO) {
+            Some(source) if error.is_none() => call.positions.lock().on_fetched(self.key, source, self.offset),
+            Some(source) if source.probe.is_deleted() => return Some(ResponseError::OffsetOutOfRange),
+            _ => {}
+        }
+        error
     }
 
     /// The read that would add to the response, if any.
@@ -196,15 +222,25 @@ pub(crate) async fn fetch(call: &Call, request: FetchRequest) -> (FetchResponse,
             TOPIC_ID_VERSION.. => call.topic_by_id(Right::Consume, wanted.topic_id),
             _ => call.topic(Right::Consume, &wanted.topic),
         };
-        collector.cursors.extend(wanted.partitions.iter().map(|wanted| Cursor {
-            index: wanted.partition,
-            partition: named.add(&topic, wanted.partition),
-            offset: Offset(wanted.fetch_offset.cast_unsigned()),
-            max_bytes: size(wanted.partition_max_bytes),
-            watermarks: Watermarks { low: Offset(u64::MAX), high: Offset(u64::MAX) },
-            batches: Vec::new(),
-            is_full: false,
-        }));
+        let name = xxhash_rust::xxh3::xxh3_64(wanted.topic.as_bytes());
+        for part in &wanted.partitions {
+            let key = (name, wanted.topic_id, part.partition);
+            let offset = Offset(part.fetch_offset.cast_unsigned());
+            let found = named.add(&topic, part.partition);
+            // A position belongs to the partition that it came from, whichever has that name now.
+            let source = call.positions.lock().take_source(&key, offset);
+            collector.cursors.push(Cursor {
+                index: part.partition,
+                key,
+                partition: source.as_ref().map_or(found, |source| Ok(source.partition.clone())),
+                source,
+                offset,
+                max_bytes: size(part.partition_max_bytes),
+                watermarks: Watermarks { low: Offset(u64::MAX), high: Offset(u64::MAX) },
+                batches: Vec::new(),
+                is_full: false,
+            });
+        }
         topics.push(topic);
     }
     let wait = Duration::from_millis(size(request.max_wait_ms) as u64).min(WAIT_MAX);
@@ -214,9 +250,8 @@ pub(crate) async fn fetch(call: &Call, request: FetchRequest) -> (FetchResponse,
     let mut cursors = collector.cursors.into_iter();
     for (wanted, topic) in request.topics.into_iter().zip(topics) {
         let mut answers = Vec::new();
-        for cursor in cursors.by_ref().take(wanted.partitions.len()) {
-            // Records that were read before an error are valid. The next fetch reports the error.
-            let error = cursor.partition.err().filter(|_| cursor.batches.is_empty()).map(|error| error.kind);
+        for mut cursor in cursors.by_ref().take(wanted.partitions.len()) {
+            let error = cursor.finish(call);
             // Watermarks that were never read become -1.
             let mut answer = PartitionData::default()
                 .with_partition_index(cursor.index)

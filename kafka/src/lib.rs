@@ -11,6 +11,7 @@
 //! | `produce`, `fetch`, `list_offsets` | the APIs of a partition's leader |
 //! | `metadata`, `admin` | topics, nodes, settings and groups |
 //! | `groups` | the group coordinator, and committed offsets |
+//! | `positions` | the offsets that one connection has fetched and committed |
 //! | `cluster` | the routes, and calls to the observers and to other nodes |
 //! | `error` | Kafka's error code for each refusal |
 
@@ -24,6 +25,7 @@ mod groups;
 mod list_offsets;
 mod metadata;
 mod metric_help;
+mod positions;
 mod produce;
 mod wire;
 

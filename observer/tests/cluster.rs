@@ -294,7 +294,7 @@ async fn groups(leader: SocketAddr, follower: SocketAddr) {
 
     let mut client = GroupsClient::new(channel(leader));
     let group = client.describe_group(v1::DescribeGroupRequest { group: "g".to_owned() }).await.expect("exists");
-    let reset = |partition| v1::PartitionReset { partition, after: Some(4), high_watermark: 9, ..Default::default() };
+    let reset = |partition| v1::PartitionReset { partition, after: Some(0), high_watermark: 9, ..Default::default() };
     let mut request = v1::ResetGroupRequest {
         group: "g".to_owned(),
         topic: "orders".to_owned(),

@@ -10,6 +10,7 @@
 //! | [`storage`] | segments, idempotency keys, checkpoints, snapshots, scrub |
 //! | [`tiering`] | uploads to the object store, and deletions there |
 //! | [`session`] | the connections to the observers |
+//! | [`audit`] | the audit records of calls that this node executes |
 //! | [`supervisor`] | the parent process, which reports exits and restarts the node ([`run_supervisor`]) |
 //!
 //! | thread | work |
@@ -24,6 +25,7 @@
 //! | `catch-up` (several) | reads records that have left the tail cache |
 //! | `object-store` (several) | all requests to the object store, if one is configured |
 
+pub mod audit;
 pub mod broker;
 pub mod config;
 pub mod error;

@@ -178,6 +178,7 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("a commit is answered when it is proposed (G2)", Rule::OffsetsAfterCommit, Mode::Groups, &[commits::NAME]),
     mutant("the committed offset jumps over gaps (G2)", Rule::OffsetsAckGaps, Mode::Groups, &[delivery::NAME]),
     mutant("a claim overtakes a reset (G3)", Rule::ResetBeforeClaim, Mode::Groups, &[resets::NAME]),
+    mutant("a reset forwards drops acknowledgements (G3)", Rule::SkipKeepsAcks, Mode::Groups, &[resets::NAME]),
     mutant("a silent member is never removed (G5)", Rule::SessionExpiry, Mode::Groups, &[delivery::DRAINS]),
     mutant(
         "a partition is granted before its release (G6)",

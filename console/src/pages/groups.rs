@@ -129,7 +129,7 @@ fn partition_row(partition: &GroupPartition) -> Markup {
                         (progress.offset.map_or(NONE.to_owned(), |offset| count(offset.get())))
                     }
                     td.number { (count(progress.high_watermark.get())) }
-                    td.number { (count(progress.lag)) }
+                    td.number { (progress.lag.map_or("unknown".to_owned(), count)) }
                     td.number { (format::age(progress.lag_age)) }
                     td.number { (progress.retries.len() + progress.requeued.len()) }
                 }

@@ -139,8 +139,8 @@ pub(crate) async fn delete_groups(call: &Call, request: DeleteGroupsRequest) -> 
 }
 
 async fn delete_group(call: &Call, name: &str) -> Result<(), KafkaError> {
-    let request =
-        &v1::DeleteGroupRequest { group: call.group(Right::Manage, name)?.to_string(), operation_id: operation_id() };
+    let group = call.group(Right::Manage, name)?.to_string();
+    let request = &v1::DeleteGroupRequest { group, operation_id: operation_id(), ..Default::default() };
     let deleted = call.cluster().call_observers(|channel| async move {
         response(GroupsClient::new(channel).delete_group(call.forward(request.clone())).await)
     });

@@ -26,6 +26,11 @@ impl Response {
 
 /// Answers any request that needs an authenticated caller, except Produce.
 pub(super) async fn answer(call: Call, to: Envelope, body: Body) -> Result<Response, Close> {
+    if let Body::OffsetCommit(request) = body {
+        // In a task of its own, so that a client cannot avoid the audit record by disconnecting.
+        let committed = tokio::spawn(async move { groups::offset_commit(&call, request).await }).await;
+        return Response::new(&to, &committed.map_err(|error| Close::Internal(error.to_string()))?);
+    }
     let (call, to) = (&call, &to);
     match body {
         Body::Fetch(request) => {
@@ -42,7 +47,7 @@ pub(super) async fn answer(call: Call, to: Envelope, body: Body) -> Result<Respo
         Body::SyncGroup(request) => Response::new(to, &groups::sync_group(call, request).await),
         Body::Heartbeat(request) => Response::new(to, &groups::heartbeat(call, &request)),
         Body::LeaveGroup(request) => Response::new(to, &groups::leave_group(call, request).await),
-        Body::OffsetCommit(request) => Response::new(to, &groups::offset_commit(call, request).await),
+        Body::OffsetDelete(request) => Response::new(to, &groups::offset_delete(call, request).await),
         Body::OffsetFetch(request) => Response::new(to, &groups::offset_fetch(call, request).await),
         Body::ListGroups(request) => Response::new(to, &admin::list_groups(call, request).await),
         Body::DescribeGroups(request) => Response::new(to, &admin::describe_groups(call, request).await),
@@ -52,8 +57,10 @@ pub(super) async fn answer(call: Call, to: Envelope, body: Body) -> Result<Respo
         Body::DescribeConfigs(request) => Response::new(to, &admin::describe_configs(call, request).await),
         Body::AlterConfigs(request) => Response::new(to, &admin::alter_configs(call, request).await),
         Body::IncrementalAlterConfigs(request) => Response::new(to, &admin::change_configs(call, request).await),
-        Body::Produce(_) | Body::ApiVersions { .. } | Body::SaslHandshake(_) | Body::SaslAuthenticate(_) => {
-            Err(Close::Internal(format!("{} belongs to the connection", to.api.name)))
-        }
+        Body::Produce(_)
+        | Body::OffsetCommit(_)
+        | Body::ApiVersions { .. }
+        | Body::SaslHandshake(_)
+        | Body::SaslAuthenticate(_) => Err(Close::Internal(format!("{} belongs to the connection", to.api.name))),
     }
 }

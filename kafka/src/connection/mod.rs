@@ -31,6 +31,7 @@ use tokio::sync::mpsc;
 use tokio::time::{timeout, Instant};
 
 use crate::call::{Call, Listener};
+use crate::positions::Positions;
 use crate::produce::Producers;
 use crate::wire::{self, BadRequest, Body, Request};
 use dispatch::Response;
@@ -111,6 +112,7 @@ pub(crate) async fn serve(stream: Accepted, listener: Arc<Listener>) {
         input: BufReader::new(input),
         login: Login::new(broker.security().clone(), info.clone()),
         producers: Producers::default(),
+        positions: Arc::default(),
         window: ByteSemaphore::new(broker.limits().connection_publish_bytes),
         limits: Arc::clone(&limits),
         listener,
@@ -149,6 +151,7 @@ struct Requests {
     limits: Arc<Connection>,
     login: Login,
     producers: Producers,
+    positions: Arc<Mutex<Positions>>,
     /// The bytes of requests that have not been answered. A request that must run alone takes all of it.
     window: ByteSemaphore,
     pending: mpsc::Sender<Pending>,
@@ -251,7 +254,8 @@ impl Requests {
                 let access = self.login.access(&format!("kafka.{}", envelope.api.name)).await?;
                 let (listener, caller) =
                     (Arc::clone(&self.listener), Caller { access, connection: Arc::clone(&self.limits) });
-                let call = Call { listener, caller, version: envelope.version, client_id };
+                let positions = Arc::clone(&self.positions);
+                let call = Call { listener, caller, version: envelope.version, client_id, positions };
                 let Body::Produce(request) = body else { return Ok(Box::pin(dispatch::answer(call, envelope, body))) };
                 let wants_response = request.acks != 0;
                 let submitted = self.producers.submit(call, request).await.map_err(BadRequest::from)?;

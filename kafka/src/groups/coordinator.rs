@@ -35,18 +35,17 @@ struct Group {
     reported: Option<(&'static str, usize)>,
 }
 
+fn is_needed(membership: &Membership, lease: &Lease) -> bool {
+    membership.members().values().any(|member| member.profile.topics.contains(lease.topic().name.as_str()))
+}
+
 impl Group {
     /// Takes out the leases that no member and no request needs. If a lease that the members depend on has ended,
-    /// another coordinator may have taken over, so the members are removed.
-    fn take_unused_leases(&mut self, name: &GroupName, cluster: &Cluster) -> Vec<Lease> {
-        let routes = cluster.routes();
-        let is_needed = |membership: &Membership, lease: &Lease| {
-            let (topic, mut members) = (lease.topic(), membership.members().values());
-            routes.topic_by_id(topic.id).is_some()
-                && members.any(|member| member.profile.topics.contains(topic.name.as_str()))
-        };
+    /// another coordinator may have taken over, or the topic was deleted. The members are then removed, which makes
+    /// them discard their positions and read the committed offsets again.
+    fn take_unused_leases(&mut self, name: &GroupName) -> Vec<Lease> {
         if self.leases.values().any(|lease| lease.has_ended() && is_needed(&self.membership, lease)) {
-            tracing::warn!(group = %name, "this node no longer coordinates the group; its Kafka clients will join again");
+            tracing::warn!(group = %name, "the group has lost a topic or its coordinator; its Kafka clients will join again");
             self.membership.dissolve();
         }
         let mut unused = Vec::new();
@@ -142,7 +141,7 @@ impl Coordinator {
         let mut groups = self.groups.lock();
         groups.retain(|name, group| {
             group.membership.tick(Instant::now());
-            for lease in group.take_unused_leases(name, &self.cluster) {
+            for lease in group.take_unused_leases(name) {
                 tokio::spawn(lease.release());
             }
             group.report_members();
@@ -184,6 +183,12 @@ impl Coordinator {
     /// The group's lease on a topic. It is requested if there is none.
     pub(super) fn lease(&self, name: &GroupName, topic: &Arc<Topic>) -> Result<Arc<Lease>, KafkaError> {
         self.with_group(name, |group| {
+            // The routes can show a re-created topic before the lease on its predecessor has ended.
+            let is_predecessor = |old: &Arc<Lease>| old.topic().name == topic.name && old.topic().id != topic.id;
+            if group.leases.values().any(|old| is_predecessor(old) && is_needed(&group.membership, old)) {
+                group.membership.dissolve();
+            }
+            group.leases.retain(|_, old| !is_predecessor(old));
             let lease = group.leases.entry(topic.id).or_insert_with(|| {
                 group.reported = None;
                 Arc::new(Lease::request(&self.cluster, name, topic))
@@ -199,7 +204,7 @@ impl Coordinator {
     /// Releases the leases that are no longer needed, and waits for that. A group can then be reset, deleted or joined by
     /// native members as soon as its last Kafka client has its response.
     pub(super) async fn release_unused(&self, name: &GroupName) {
-        let unused = self.groups.lock().get_mut(name).map(|group| group.take_unused_leases(name, &self.cluster));
+        let unused = self.groups.lock().get_mut(name).map(|group| group.take_unused_leases(name));
         // Separate tasks finish the release even if the client disconnects.
         join_all(unused.into_iter().flatten().map(|lease| tokio::spawn(lease.release()))).await;
     }

@@ -15,7 +15,7 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::groups_client::GroupsClient;
 use quorate_proto::v1::join_response::Kind;
 use quorate_proto::v1::offsets_client::OffsetsClient;
-use quorate_proto::v1::{self, Grant, MemberAssignment, MemberDescription, MemberHeartbeat, OffsetRange};
+use quorate_proto::v1::{self, Grant, MemberAssignment, MemberDescription, MemberHeartbeat};
 use tokio::sync::{mpsc, watch, Mutex};
 use tokio::time::{sleep, timeout, Instant};
 use tokio_stream::wrappers::ReceiverStream;
@@ -45,6 +45,17 @@ struct Claim {
     last_sequence: u64,
     /// The committed offset and its metadata. `None` if there is none, or a commit's outcome is unknown.
     committed: Option<(u64, String)>,
+}
+
+/// What a commit has done.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Move {
+    /// The epoch of the grant.
+    pub epoch: u64,
+    pub before: Option<u64>,
+    pub after: Option<u64>,
+    /// As `CommitResponse.skipped_deleted`.
+    pub skipped_deleted: u64,
 }
 
 /// Dropping it leaves the group.
@@ -124,25 +135,30 @@ impl Lease {
     pub async fn commit(
         &self,
         partition: usize,
-        (offset, metadata): (u64, String),
+        commit: v1::KafkaCommit,
+        metadata: String,
         check: impl FnOnce() -> Result<(), KafkaError>,
-    ) -> Result<(), KafkaError> {
+    ) -> Result<Move, KafkaError> {
         let grant = self.grants().await?[partition];
         let mut claim = self.claims[partition].lock().await;
         self.claim(grant, &mut claim).await?;
         check()?;
+        let known = claim.committed.take();
+        // An empty commit appends nothing to the log.
         let mut request = v1::CommitRequest::default();
-        match claim.committed.take() {
-            // An acknowledgement, unlike a seek, lets `quorate trace` say when the group consumed a record.
-            Some((start, known)) if start <= offset => {
-                request.acks.extend((start < offset).then_some(OffsetRange { start, end: offset }));
-                request.metadata = (known != metadata).then(|| metadata.clone());
-            }
-            _ => (request.seek, request.metadata) = (Some(offset), Some(metadata.clone())),
+        if known.as_ref().is_none_or(|known| known.0 != commit.offset || known.1 != metadata) {
+            request.kafka = Some(commit);
+            request.metadata = Some(metadata.clone());
         }
         let committed = self.send_commit(grant, &mut claim, request).await?;
         claim.committed = committed.offset.map(|offset| (offset, metadata));
-        Ok(())
+        Ok(Move {
+            epoch: grant.epoch,
+            // The response to a retry no longer has the previous offset.
+            before: known.map(|(offset, _)| offset).or(committed.previous_offset),
+            after: committed.offset,
+            skipped_deleted: committed.skipped_deleted,
+        })
     }
 
     /// Ends the claims and leaves the group. When this returns, the observers have normally removed the coordinator.

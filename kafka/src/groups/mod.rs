@@ -3,7 +3,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | this one | FindCoordinator, JoinGroup, SyncGroup, Heartbeat and LeaveGroup |
-//! | `offsets` | OffsetCommit and OffsetFetch |
+//! | `offsets` | OffsetCommit, OffsetFetch and OffsetDelete |
 //! | `membership` | the rebalance state machine of one group |
 //! | `lease` | makes this node the only writer of a group's offsets in a topic |
 //! | `coordinator` | all groups of this node, and their timeouts |
@@ -41,7 +41,7 @@ use uuid::Uuid;
 
 pub(crate) use coordinator::Coordinator;
 pub(crate) use membership::Membership;
-pub(crate) use offsets::{offset_commit, offset_fetch};
+pub(crate) use offsets::{offset_commit, offset_delete, offset_fetch};
 
 use lease::describe_group;
 use membership::{Answer, Joined, Profile, Sender};

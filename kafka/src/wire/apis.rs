@@ -101,5 +101,6 @@ apis! {
     SaslAuthenticate 0..=2, NAMES, [all(Blob)];
     DeleteGroups 0..=2, NAMES, [all(Array(&Text))];
     IncrementalAlterConfigs 0..=1, NAMES, [all(Structs(&[all(I8), all(Text), all(CONFIG_CHANGES)])), all(I8)];
+    OffsetDelete 0..=0, PARTITIONS, [all(Text), all(Structs(&[all(Text), all(Structs(&[all(I32)]))]))];
     DescribeCluster 0..=1, NAMES, [all(I8), since(1, I8)];
 }

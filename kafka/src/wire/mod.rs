@@ -71,6 +71,7 @@ bodies! {
     ListOffsets(ListOffsetsRequest),
     Metadata(MetadataRequest),
     OffsetCommit(OffsetCommitRequest),
+    OffsetDelete(OffsetDeleteRequest),
     OffsetFetch(OffsetFetchRequest),
     OffsetForLeaderEpoch(OffsetForLeaderEpochRequest),
     Produce(ProduceRequest),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use quorate_consensus::rule::Rule;
 use quorate_proto::batch::{BatchView, Descriptor, Origin, StoredPrefix, Suppressed};
 use quorate_proto::entry::{BadEntry, EntryView};
+use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{LogIndex, Offset, ProducerId, Term};
 use quorate_proto::internal::offsets_operation::Kind;
 use quorate_proto::internal::tiering_entry::Change;
@@ -113,6 +114,18 @@ impl Partition {
         match &operation.kind {
             Some(Kind::Requeue(requeue)) if self.remote.is_gap(Offset(requeue.offset)) => {
                 Err(OffsetsError::InGap(Offset(requeue.offset)))
+            }
+            Some(Kind::Commit(commit)) if commit.seek.is_some() || commit.kafka.is_some() => {
+                let group = GroupName::parse_or_cursor(&commit.group)?;
+                let log = self.bounds();
+                let gaps = self.remote.gaps();
+                let before = self.offsets.lag(&group, log, &gaps).deleted_unread;
+                let mut outcome = self.offsets.apply(operation, log)?;
+                if let OffsetsOutcome::Committed(response) = &mut outcome {
+                    response.skipped_deleted =
+                        before.saturating_sub(self.offsets.lag(&group, log, &gaps).deleted_unread);
+                }
+                Ok(outcome)
             }
             _ => self.offsets.apply(operation, self.bounds()),
         }

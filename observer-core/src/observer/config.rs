@@ -22,7 +22,7 @@ pub struct ObserverConfig {
     pub members: Vec<NodeId>,
     /// Durations of the protocol.
     pub timing: Timing,
-    /// Seed for the jitter of the election timeout.
+    /// A secret random number. It seeds the jitter of the election timeout, and the key of the groups' grants.
     pub seed: u64,
     /// The number of applied entries between two snapshots.
     pub snapshot_entries: u64,

@@ -161,7 +161,8 @@ impl Context<'_> {
     /// Starts the audit record of a call. [`Self::propose_admin`] logs it with the change, and [`Self::refuse_admin`]
     /// as a denial.
     pub fn begin_admin(&mut self, ticket: Ticket, Caller { principal, address }: Caller, request: AuditRecord) {
-        let record = bounded(AuditRecord { principal, address, node: self.audit_name(), ..request });
+        let node = if request.node.is_empty() { self.audit_name() } else { request.node.clone() };
+        let record = bounded(AuditRecord { principal, address, node, ..request });
         self.state.auditor.begin(ticket, record);
     }
 

@@ -8,6 +8,7 @@ use quorate_proto::control::{ExitNotice, LastHeard, Retention, RetentionChange, 
 use quorate_proto::ids::{
     LogIndex, NodeId, OperationId, PartitionNo, PersistId, RaftGroupId, TaskId, Term, Ticket, TopicId,
 };
+use quorate_proto::internal::MovedOffsets;
 use quorate_proto::slot::Partitioner;
 use quorate_proto::tiering::Recovery;
 use quorate_proto::time::LogTime;
@@ -103,8 +104,15 @@ pub enum AdminRequest {
     /// The request has the token from [`plan_group_reset`](super::ObserverCore::plan_group_reset). Its `operation_id`
     /// is ignored.
     ResetGroup(Box<v1::ResetGroupRequest>),
-    /// Deletes the consumer group with this name, and its offsets (protocol G3).
-    DeleteGroup(String),
+    /// Deletes a consumer group, or its offsets in one topic (protocol G3). The request's `operation_id` is ignored.
+    DeleteGroup(Box<v1::DeleteGroupRequest>),
+    /// Adds a call that a data node has executed to the audit log.
+    Record {
+        /// The node, the operation, the subject, the arguments and the effect.
+        record: Box<v1::AuditRecord>,
+        /// Set if the call has moved the offsets of the group that is its subject, and can be undone.
+        moved: Option<MovedOffsets>,
+    },
     /// Transfers a partition's leadership (protocol H1). Answered when the handoff has succeeded or failed.
     Handoff {
         /// `namespace/name`.

@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures::{FutureExt as _, TryStreamExt as _};
 use quorate_host::security::Access;
 use quorate_observer_core::observer::event::AdminRequest;
-use quorate_observer_core::observer::ObserverEvent;
+use quorate_observer_core::observer::{ObserverCore, ObserverEvent};
 use quorate_proto::access::{Resource, Right};
 use quorate_proto::groups::SESSION_TIMEOUT;
-use quorate_proto::ids::{OperationId, Ticket};
+use quorate_proto::ids::{OperationId, Ticket, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::status::status;
 use quorate_proto::v1;
@@ -31,6 +31,9 @@ const MAX_REQUEST_BYTES: usize = 384 << 10;
 /// The HTTP/2 library reports a failed keep-alive like a regular end of the stream, so only the silence tells them
 /// apart. A keep-alive fails 1 s after its ping at the earliest, and a live member sends a heartbeat every 500 ms.
 const TIMED_OUT_SILENCE: Duration = Duration::from_millis(900);
+/// How long a preview waits for the replicas to report the offsets that it names, and how often it checks.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 type Responses = Pin<Box<dyn Stream<Item = Result<v1::JoinResponse, Status>> + Send>>;
 
@@ -72,6 +75,7 @@ impl GroupsService {
             if !uses_topic.await?? && !access.allows(Right::Manage, Resource::Topic(&request.topic)) {
                 access.require(Right::Consume, Resource::Topic(&request.topic))?;
             }
+            self.wait_for_reported_offsets(&request).await?;
             let (reply, planned) = oneshot::channel();
             self.core.try_send(Request::PlanGroupReset(Box::new(request), reply))?;
             return self.core.await_reply(planned).await?;
@@ -81,6 +85,20 @@ impl GroupsService {
         let partitions = self.core.query(move |core, _, _| core.executed_group_reset(&request)).await;
         let partitions = partitions.map_err(Refusal::with_unknown_outcome)?;
         Ok(v1::ResetGroupResponse { plan: String::new(), executed: true, partitions })
+    }
+
+    /// Refuses offsets beyond the end of their partition, whatever watermarks the caller states. A group at such an
+    /// offset would skip records that are published later.
+    async fn wait_for_reported_offsets(&self, request: &v1::ResetGroupRequest) -> Result<(), Refusal> {
+        let deadline = Instant::now() + REPORT_TIMEOUT;
+        loop {
+            let request = request.clone();
+            match self.core.query(move |core, _, _| beyond_reported_end(core, &request)).await? {
+                None => return Ok(()),
+                Some(refusal) if Instant::now() >= deadline => return Err(refusal),
+                Some(_) => tokio::time::sleep(REPORT_POLL_INTERVAL).await,
+            }
+        }
     }
 
     async fn list(&self, access: &Access) -> Result<v1::ListGroupsResponse, Refusal> {
@@ -101,14 +119,35 @@ impl GroupsService {
     }
 
     async fn delete(&self, access: &Access, request: v1::DeleteGroupRequest) -> Result<(), Refusal> {
-        let v1::DeleteGroupRequest { group, operation_id } = request;
-        access.require(Right::Manage, Resource::Group(&group))?;
-        self.admin(access, &operation_id, AdminRequest::DeleteGroup(group)).await
+        access.require(Right::Manage, Resource::Group(&request.group))?;
+        if !request.topic.is_empty() {
+            access.require(Right::Describe, Resource::Topic(&request.topic))?;
+        }
+        let operation_id = request.operation_id.clone();
+        self.admin(access, &operation_id, AdminRequest::DeleteGroup(Box::new(request))).await
     }
 
     fn respond<T>(&self, result: Result<T, Refusal>) -> Result<Response<T>, Status> {
         result.map(Response::new).map_err(|refusal| status(self.core.with_leader_address(refusal)))
     }
+}
+
+/// The refusal of the first offset that no replica has reported reaching. The core refuses whatever else is wrong with
+/// the request, including an offset beyond the end that the caller states.
+fn beyond_reported_end(core: &ObserverCore, request: &v1::ResetGroupRequest) -> Option<Refusal> {
+    let directory = core.directory();
+    let topic = directory.topic(TopicId::from_slice(&request.topic_id)?).filter(|_| core.is_leading())?;
+    request.partitions.iter().find_map(|reset| {
+        let partition = directory.partition(*topic.groups.get(reset.partition as usize)?)?;
+        let report = |(replica, node)| core.view().report(directory, partition.group, replica, node);
+        let ends = partition.all_replicas().filter_map(report).map(|latest| latest.report.high_watermark.get());
+        let end = ends.max().unwrap_or_default();
+        let after = reset.after.filter(|after| *after <= reset.high_watermark);
+        let needed = reset.before.max(after).max(reset.skip.map(|record| record.saturating_add(1)))?;
+        let what = format!("the reset needs the partition to reach offset {needed}, but it ends at {end}");
+        let action = "read the partition's offsets again";
+        (needed > end).then(|| Refusal::new(Reason::OffsetOutOfRange, what, directory.label(partition.group), action))
+    })
 }
 
 /// Checks the rights for the group and the topic of the first heartbeat. Only then does the core learn of the stream,

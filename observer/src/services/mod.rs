@@ -104,6 +104,10 @@ impl CoreHandle {
     /// Sends an administrative request to the core and waits for its outcome.
     async fn admin(&self, access: &Access, request: AdminRequest) -> Result<(), Refusal> {
         let caller = Caller { principal: access.principal().to_string(), address: access.origin() };
+        self.admin_as(caller, request).await
+    }
+
+    async fn admin_as(&self, caller: Caller, request: AdminRequest) -> Result<(), Refusal> {
         let (reply, done) = oneshot::channel();
         self.try_send(Request::Admin(caller, request, reply))?;
         self.await_reply(done).await?.map_err(|refusal| self.with_leader_address(refusal))

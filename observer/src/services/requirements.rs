@@ -28,7 +28,7 @@ pub fn requirement(path: &str) -> Option<Requirement> {
         ("quorate.v1.Security", "CreateUser" | "DeleteUser" | "ListUsers") => Cluster(Admin),
         ("quorate.v1.Security", "Grant" | "Revoke" | "AddToRole" | "RemoveFromRole") => Cluster(Admin),
 
-        ("quorate.internal.v1.Session", "Open" | "ExitNotice" | "Supervise") => Node,
+        ("quorate.internal.v1.Session", "Open" | "ExitNotice" | "Supervise" | "RecordCall") => Node,
         _ => return Requirement::of_standard_service(path),
     })
 }

@@ -1,4 +1,5 @@
-//! Sessions with data nodes, and their supervisors' exit notices (protocol S2).
+//! Sessions with data nodes, the calls that they report for the audit log, and their supervisors' exit notices
+//! (protocol S2).
 //!
 //! With TLS, the caller needs a data node's certificate, and may speak only for that node.
 
@@ -6,12 +7,13 @@ use std::pin::Pin;
 
 use quorate_host::net::accept::ConnectionInfo;
 use quorate_host::tls::{Identity, Subject};
+use quorate_observer_core::observer::event::{self, AdminRequest};
 use quorate_observer_core::observer::ObserverEvent;
 use quorate_proto::control::SessionUp;
 use quorate_proto::convert::exit_notice_from_wire;
-use quorate_proto::ids::{ClusterId, NodeId, Ticket};
+use quorate_proto::ids::{ClusterId, NodeId, OperationId, Ticket};
 use quorate_proto::internal::session_server::{Session, SessionServer};
-use quorate_proto::internal::{self, ExitNoticeRequest, ExitNoticeResponse};
+use quorate_proto::internal::{self, ExitNoticeRequest, ExitNoticeResponse, RecordCallRequest, RecordCallResponse};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::status::status;
 use tokio::sync::{mpsc, oneshot};
@@ -157,6 +159,21 @@ impl Session for SessionService {
         Caller::of(&call, &self.core)?.check_claim(NodeId(call.get_ref().node))?;
         let keepalive = ExitNoticeResponse { accepted: true, ..ExitNoticeResponse::default() };
         Ok(Response::new(handle_exit_notice(&self.core, call.into_inner()).await.unwrap_or(keepalive)))
+    }
+
+    async fn record_call(&self, call: Call<RecordCallRequest>) -> Result<Response<RecordCallResponse>, Status> {
+        Caller::of(&call, &self.core)?.check_claim(NodeId(call.get_ref().node))?;
+        let RecordCallRequest { cluster_id, node, operation_id, record, moved } = call.into_inner();
+        if ClusterId::from_hex(&cluster_id) != Some(self.core.config.cluster()) {
+            return Err(refused(Reason::ClusterMismatch, format!("this is cluster {}", self.core.config.cluster())));
+        }
+        let mut record = Box::new(record.unwrap_or_default());
+        record.node = format!("node {node}");
+        let caller = event::Caller { principal: record.principal.clone(), address: record.address.clone() };
+        let operation = OperationId::from_slice(&operation_id).unwrap_or(OperationId::NONE);
+        let request = Box::new(AdminRequest::Record { record, moved });
+        self.core.admin_as(caller, AdminRequest::Idempotent { operation, request }).await.map_err(status)?;
+        Ok(Response::new(RecordCallResponse {}))
     }
 
     async fn supervise(

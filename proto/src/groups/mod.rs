@@ -4,12 +4,14 @@
 //! *consumer* group.
 
 mod directive;
+mod grant;
 mod name;
 mod offset_set;
 
 use std::time::Duration;
 
 pub use directive::GroupDirective;
+pub use grant::GrantKey;
 pub(crate) use name::DEAD_LETTER_NAMESPACE;
 pub use name::{check_member_name, BadName, GroupName};
 pub use offset_set::OffsetSet;

@@ -4,6 +4,7 @@
 //! term of the read (protocol R2, F2).
 
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -130,6 +131,18 @@ pub struct Watermarks {
     pub high: Offset,
 }
 
+/// Tells whether the topic of a partition that this node has served has been deleted since.
+#[derive(Clone, Debug)]
+pub struct DeletionProbe(Weak<PartitionView>);
+
+impl DeletionProbe {
+    /// False also if the replica has left this node.
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        self.0.upgrade().is_some_and(|view| view.view().deleted)
+    }
+}
+
 /// The result of one read of a long poll.
 enum Attempt {
     Done(FetchResponse),
@@ -151,6 +164,13 @@ impl Broker {
         let state = view.view();
         self.check_fence(&view, state.term)?;
         Ok(Watermarks { low: state.low_watermark, high: state.high_watermark })
+    }
+
+    /// `None` if the caller may not read the partition, or this node does not host it.
+    #[must_use]
+    pub fn deletion_probe(&self, caller: &Caller, partition: &PartitionRef) -> Option<DeletionProbe> {
+        let view = self.partition(caller, Right::Consume, partition).ok()?;
+        Some(DeletionProbe(Arc::downgrade(&view)))
     }
 
     /// Completes once the high watermark is no longer `high`, or [`Self::watermarks`] would fail.

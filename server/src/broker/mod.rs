@@ -57,7 +57,8 @@ use quorate_proto::time::BootTime;
 use tokio::sync::{oneshot, watch};
 
 pub use core_request::{CoreMailbox, CoreRequest, PublishReply, Receipt, Reply};
-pub use fetch::{FetchFormat, FetchPayload, FetchRequest, FetchResponse, LogRecord, Watermarks};
+pub use fetch::{DeletionProbe, FetchFormat, FetchPayload, FetchRequest, FetchResponse, LogRecord, Watermarks};
+pub use groups::describe_skipped;
 pub use offsets::{ListedOffset, OffsetSpec};
 pub use outcome::{KeyOutcome, KeyQuery, ResolveRequest};
 pub use publish::{PublishRequest, Publisher, REQUEST_OVERHEAD};
@@ -65,6 +66,7 @@ pub use quorate_node_core::node::effect::ProducerReport;
 pub(crate) use refusals::{store_unavailable, unreadable};
 pub use request::{Caller, PartitionRef};
 
+use crate::audit::{AuditedCall, Auditor};
 use crate::limits::{ByteSemaphore, ClientLimits, Connection, QuotaAccounts, ResponseBudget};
 use crate::read::catch_up::{CatchUpReader, RemoteReader};
 use crate::read::partition_view::{PartitionView, PartitionViews};
@@ -92,6 +94,8 @@ pub struct Backend {
     pub publishing_behind: Arc<AtomicBool>,
     /// Becomes true when the node starts to close.
     pub closing: watch::Receiver<bool>,
+    /// Adds calls to the audit log.
+    pub auditor: Auditor,
     /// The users and ACLs.
     pub security: Security,
 }
@@ -134,6 +138,12 @@ impl Broker {
     #[must_use]
     pub fn security(&self) -> &Security {
         &self.backend.security
+    }
+
+    /// Adds calls to the audit log.
+    #[must_use]
+    pub fn auditor(&self) -> &Auditor {
+        &self.backend.auditor
     }
 
     /// The limits that apply to clients.
@@ -242,6 +252,31 @@ impl Broker {
             return Err(refusals::node_busy(view.subject()));
         }
         response.await.unwrap_or_else(|_| Err(refusals::not_serving(self.node(), view)))
+    }
+
+    /// Like [`Self::call_core`], and records what `describe` makes of a success in the audit log. A task of its own
+    /// does that, so a caller cannot avoid the record by disconnecting.
+    async fn call_core_audited<T: Send + 'static>(
+        &self,
+        caller: &Caller,
+        view: &PartitionView,
+        request: impl FnOnce(Reply<T>) -> CoreRequest,
+        describe: impl FnOnce(&T) -> Option<AuditedCall> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let (reply, response) = oneshot::channel();
+        if !self.backend.core.try_send(request(reply)) {
+            return Err(refusals::node_busy(view.subject()));
+        }
+        let auditor = self.auditor().clone();
+        let access = caller.access.clone();
+        let audited = tokio::spawn(async move {
+            let result: Result<T, Refusal> = response.await.ok()?;
+            if let Some(call) = result.as_ref().ok().and_then(describe) {
+                auditor.record(&access, call).await;
+            }
+            Some(result)
+        });
+        audited.await.ok().flatten().unwrap_or_else(|| Err(refusals::not_serving(self.node(), view)))
     }
 
     /// Sleeps for `duration`. Returns false, early, if the node is closing.

@@ -17,6 +17,7 @@ use quorate_proto::time::LogTime;
 use super::core_request::CoreRequest;
 use super::request::{entry_name, Caller, PartitionRef, DEFAULT_TIMEOUT};
 use super::Broker;
+use crate::audit::AuditedCall;
 use crate::read::partition_view::PartitionView;
 
 /// An outcome waits at most this long for [`KeyOutcome::committed_at`] to be read from disk.
@@ -25,6 +26,8 @@ const DETAILS_TIMEOUT: Duration = Duration::from_millis(100);
 const REMOTE_DETAILS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The age of a lag is reported as unknown if its record takes longer than this to read.
 const LOG_TIME_TIMEOUT: Duration = Duration::from_secs(1);
+/// An audit record has this many bytes of an idempotency key.
+const AUDITED_KEY_MAX: usize = 256;
 
 /// Names an idempotency key.
 #[derive(Clone, Debug)]
@@ -82,7 +85,7 @@ impl Broker {
     }
 
     /// Voids a key unless it is committed, so that its outcome can never change. Because the result is final, it is
-    /// returned even if this node has stopped serving meanwhile.
+    /// returned even if this node has stopped serving meanwhile. The call is audited.
     ///
     /// # Errors
     /// As [`Self::outcome`], or the core's refusal of the write. Retrying is always safe.
@@ -101,7 +104,24 @@ impl Broker {
             },
             deadline: self.now() + request.timeout.unwrap_or(DEFAULT_TIMEOUT),
         };
-        let report = self.call_core(&view, |reply| CoreRequest::Resolve { resolve, reply }).await?;
+        let key = &request.key.idempotency_key;
+        let call = AuditedCall {
+            operation: "resolve",
+            subject: view.assignment.topic.clone(),
+            arguments: key[..key.len().min(AUDITED_KEY_MAX)].escape_ascii().to_string(),
+            ..AuditedCall::default()
+        };
+        let partition = view.assignment.partition;
+        let describe = move |report: &KeyReport| {
+            let effect = match report.outcome {
+                KeyStatus::Void => format!("the key is void in {partition}"),
+                KeyStatus::Committed(offset, _) => format!("none: the key is committed in {partition} at {offset}"),
+                _ => format!("the key's outcome in {partition} is unknown"),
+            };
+            Some(AuditedCall { effect, ..call })
+        };
+        let request = |reply| CoreRequest::Resolve { resolve, reply };
+        let report = self.call_core_audited(caller, &view, request, describe).await?;
         Ok(KeyOutcome { report, committed_at: self.committed_at(&view, &report).await })
     }
 

@@ -34,6 +34,7 @@ use super::shell::{
     ReadThrottle, Shell, StatusBoard,
 };
 use super::threads::Runtimes;
+use crate::audit::Auditor;
 use crate::broker::{Backend, Broker};
 use crate::config::{ObserverLossSetting, ReadMode, ServerConfig};
 use crate::error::ServerError;
@@ -149,6 +150,7 @@ pub(super) fn boot(
         clock: Arc::clone(&clock),
         publishing_behind: process.read_throttle.publishing_behind(),
         closing: process.lifecycle.closing(),
+        auditor: Auditor::start(config, transport.tls.clone(), process.lifecycle.closing()),
         security,
     };
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_client::admin::{
-    ExplainReport, NodeDescription, NodeHealth, NodeRole, PartitionDescription, PartitionState,
+    ExplainReport, GroupStatus, NodeDescription, NodeHealth, NodeRole, PartitionDescription, PartitionState,
 };
 use quorate_client::{Client, Reason};
 use quorate_ops::health::problems;
@@ -31,12 +31,14 @@ const DATA_NODES_MIN: usize = 3;
 const OBSERVERS_LOST: &str = "docs/runbooks/observers-lost.md";
 const OBJECT_STORE_UNAVAILABLE: &str = "docs/runbooks/object-store-unavailable.md";
 const OBJECT_DAMAGED: &str = "docs/runbooks/object-damaged.md";
+const GROUP_LAGGING: &str = "docs/runbooks/group-lagging.md";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The exit code is 0 if the cluster is healthy, and 10 if it is degraded or
 unavailable. A degraded cluster serves all partitions, but it may not be safe to
-stop a process. A drained node counts as a problem.
+stop a process. A drained node counts as a problem. A group that has lost records
+to retention is a warning, which does not change the exit code.
 
 Examples:
   quorate cluster health
@@ -71,6 +73,8 @@ pub struct Health {
     observers: Option<Count>,
     partitions: Option<Count>,
     problems: Vec<String>,
+    /// Faults of applications. They must not hold up maintenance, so they do not change `status`.
+    warnings: Vec<String>,
     runbooks: BTreeSet<String>,
 }
 
@@ -117,7 +121,20 @@ impl Health {
             observers: Some(count(NodeRole::Observer)),
             partitions: Some(Count { up: why.serving as usize, total: why.partitions as usize }),
             problems,
+            warnings: Vec::new(),
             runbooks,
+        }
+    }
+
+    fn warn_of_deleted_records(&mut self, groups: &[GroupStatus]) {
+        for group in groups {
+            let progress = group.partitions.iter().filter_map(|partition| partition.progress.as_ref().ok());
+            let deleted: u64 = progress.map(|progress| progress.deleted_unread).sum();
+            if deleted > 0 {
+                let records = plural(deleted, "unacknowledged record");
+                self.warnings.push(format!("group {}: retention has deleted {records}", group.description.name));
+                self.runbooks.insert(GROUP_LAGGING.to_owned());
+            }
         }
     }
 
@@ -130,6 +147,7 @@ impl Health {
             observers: None,
             partitions: None,
             problems: problems.map(|line| line.trim().to_owned()).collect(),
+            warnings: Vec::new(),
             runbooks: BTreeSet::from([OBSERVERS_LOST.to_owned()]),
         }
     }
@@ -158,12 +176,14 @@ impl Health {
                 text.field(label, &format!("{up} of {total} {state}"));
             }
         }
-        if !self.problems.is_empty() {
-            text.line("Problems:");
-        }
-        self.problems.iter().take(PROBLEMS_SHOWN).for_each(|problem| text.item(problem));
-        if let Some(more @ 1..) = self.problems.len().checked_sub(PROBLEMS_SHOWN) {
-            text.item(&format!("and {more} more"));
+        for (heading, items) in [("Problems:", &self.problems), ("Warnings:", &self.warnings)] {
+            if !items.is_empty() {
+                text.line(heading);
+            }
+            items.iter().take(PROBLEMS_SHOWN).for_each(|item| text.item(item));
+            if let Some(more @ 1..) = items.len().checked_sub(PROBLEMS_SHOWN) {
+                text.item(&format!("and {more} more"));
+            }
         }
         if self.status != Status::Healthy && self.partitions.is_some() {
             text.line("`quorate why` explains the state of each partition.");
@@ -204,7 +224,16 @@ async fn check(client: &mut Option<Client>, global: &GlobalArgs) -> Result<Healt
     let admin = client.admin().timeout(limit());
     let (nodes, topics, why) = tokio::try_join!(admin.list_nodes(), admin.list_topics(), admin.explain_cluster())?;
     let partitions: Vec<_> = topics.topics.into_iter().flat_map(|topic| topic.partitions).collect();
-    Ok(Health::judge(&nodes.nodes, &partitions, &why))
+    let mut health = Health::judge(&nodes.nodes, &partitions, &why);
+    // The partitions must answer this themselves, which would take long during an outage.
+    if health.status == Status::Healthy {
+        let groups = client.admin().deadline(Instant::now() + limit()).describe_groups().await;
+        match groups {
+            Ok(groups) => health.warn_of_deleted_records(&groups),
+            Err(refusal) => health.warnings.push(format!("the consumer groups were not checked: {}", refusal.message)),
+        }
+    }
+    Ok(health)
 }
 
 #[cfg(test)]

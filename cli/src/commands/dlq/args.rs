@@ -35,9 +35,9 @@ Examples:
     },
     /// Deliver the records of dead letters again, to this group only
     #[command(after_help = "\
-Each record is read from its original partition, so retention must not have
-deleted it. It starts with a new attempt count, and gets a new dead letter if it
-fails again. Later records with its key may have been processed in the meantime.
+Each record is read from its original partition, or from its dead letter if
+retention has deleted it. It starts with a new attempt count, and gets a new dead
+letter if it fails again. Later records with its key may have been processed.
 
 Settled dead letters are left alone, unless you add --again. The exit code is 1
 if a retry fails.

@@ -3,9 +3,10 @@
 use std::str::FromStr;
 
 use clap::Subcommand;
-use quorate_client::StartAt;
+use quorate_client::{Offset, PartitionNo, StartAt};
 
 use crate::commands::consume::position::Position;
+use crate::commands::trace::parse_position;
 
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
@@ -28,9 +29,9 @@ Example:
     },
     /// Show how many records are unacknowledged, and the age of the oldest one
     #[command(after_help = "\
-Where a group has no offset, all retained records count. A partition that does
-not respond is reported, and does not fail the command. Totals that lack it are
-shown as `>=N`, and are null in JSON.
+The lag counts the records that can still be read. It is unknown where a group
+has no offset, and where a partition does not respond, which does not fail the
+command. Totals that lack a partition are shown as `>=N`, and are null in JSON.
 
 Examples:
   quorate group lag
@@ -39,26 +40,31 @@ Examples:
         /// Show each partition of this group, instead of the totals of all groups
         group: Option<String>,
     },
-    /// Delete a group and its offsets
+    /// Delete a group and its offsets, or remove it from one topic
     #[command(after_help = "\
-The group must have no members. The deleted offsets are printed, and the group's
-dead-letter topic is kept. `group undo` does not reverse a deletion.
+No member may consume an affected topic. The deleted offsets are printed, and the
+group's dead-letter topic is kept. `group undo` does not reverse a deletion.
 
-Example:
-  quorate group delete settlement")]
+Examples:
+  quorate group delete settlement
+  quorate group delete settlement --topic refunds")]
     Delete {
         /// Group name
         group: String,
+        /// Only remove the group and its offsets from this topic: [namespace/]name
+        #[arg(long)]
+        topic: Option<String>,
     },
     /// Move a group's offsets in a topic, to replay or skip records
     #[command(after_help = "\
 Without --plan, this only previews the effect and prints a plan token. With it,
-exactly the previewed offsets are set, in all partitions or in none. The group
-must have no members, and every partition must respond. A missing group is
-created. `group undo` reverses the reset.
+exactly the previewed offsets are set, all or none. No member may consume the
+topic, and the partitions must respond. A missing group is created. `group undo`
+reverses the reset.
 
-Every partition of the topic forgets its attempt counts and the acknowledgements
-above its offset, even if --partition leaves its offset unchanged.
+A move forwards keeps the acknowledgements above the new offset. Any other reset
+has all records from there on delivered again. Partitions that --partition does
+not name are not touched.
 
 Examples:
   quorate group reset settlement --topic orders --to earliest
@@ -81,11 +87,33 @@ Examples:
         #[arg(long, value_name = "TOKEN")]
         plan: Option<String>,
     },
-    /// Reverse a group's latest reset
+    /// Skip one record that a group cannot process
+    #[command(after_help = "\
+The record counts as acknowledged, and nothing else changes. Without --plan, this
+only previews the effect and prints a plan token. No member may consume the
+topic. `group undo` reverses the skip.
+
+Examples:
+  quorate group skip settlement --topic orders --offset 0:1042
+  quorate group skip settlement --topic orders --offset 0:1042 --plan 7F3A-92")]
+    Skip {
+        /// Group name
+        group: String,
+        /// Topic: [namespace/]name
+        #[arg(long)]
+        topic: String,
+        /// The record's partition and offset
+        #[arg(long, value_name = "PARTITION:OFFSET", value_parser = parse_position)]
+        offset: (PartitionNo, Offset),
+        /// Execute the plan with this token
+        #[arg(long, value_name = "TOKEN")]
+        plan: Option<String>,
+    },
+    /// Reverse a group's latest reset or skip
     #[command(after_help = "\
 Restores the offsets, acknowledgements and attempt counts from before the reset.
 Progress made since the reset is discarded. Without --plan, this only previews
-the effect and prints a plan token. The group must have no members.
+the effect and prints a plan token. No member may consume the topic.
 
 Examples:
   quorate group undo settlement
@@ -125,7 +153,7 @@ impl FromStr for Target {
 
 #[cfg(test)]
 mod tests {
-    use quorate_client::{LogTime, Offset};
+    use quorate_client::LogTime;
 
     use super::*;
 

@@ -39,9 +39,12 @@ pub async fn run(command: GroupCommand, global: &GlobalArgs, output: &Output) ->
             let found = admin.describe_groups().await?;
             output.result(|| status::lag_json(&found), || status::total_lag(&found));
         }
-        GroupCommand::Delete { group } => {
-            let deleted = admin.delete_group(&group).await?;
-            output.result(|| status::deleted_json(&deleted), || status::deleted(&deleted));
+        GroupCommand::Delete { group, topic } => {
+            let deleted = match &topic {
+                Some(topic) => admin.delete_group_topic(&group, topic).await?,
+                None => admin.delete_group(&group).await?,
+            };
+            output.result(|| status::deleted_json(&deleted), || status::deleted(&deleted, topic.as_deref()));
         }
         GroupCommand::Reset { group, topic, to, partition, plan } => {
             let partitions = partition.iter().copied().map(PartitionNo);
@@ -51,6 +54,15 @@ pub async fn run(command: GroupCommand, global: &GlobalArgs, output: &Output) ->
                 None => admin.plan_group_reset(&group, &topic, &target).await?,
             };
             let change = Change::Reset { to: &to.text, partitions: &partition };
+            output.result(|| change.json(&group, &report), || change.lines(&group, &report));
+        }
+        GroupCommand::Skip { group, topic, offset: (partition, offset), plan } => {
+            let target = ResetTarget::skip(partition, offset);
+            let report = match &plan {
+                Some(token) => admin.reset_group(&group, &topic, &target, token).await?,
+                None => admin.plan_group_reset(&group, &topic, &target).await?,
+            };
+            let change = Change::Skip(partition, offset);
             output.result(|| change.json(&group, &report), || change.lines(&group, &report));
         }
         GroupCommand::Undo { group, topic, plan } => {

@@ -1,7 +1,7 @@
-//! Text and JSON of `group reset` and `group undo`.
+//! Text and JSON of `group reset`, `skip` and `undo`.
 
 use quorate_client::admin::{GroupResetReport, OffsetChange};
-use quorate_client::Offset;
+use quorate_client::{Offset, PartitionNo};
 use quorate_proto::names::TopicName;
 use serde_json::{json, Value};
 
@@ -11,6 +11,7 @@ use crate::support::output::{escape, number_ranges, plural, Text};
 /// The command that was given.
 pub enum Change<'a> {
     Reset { to: &'a str, partitions: &'a [u32] },
+    Skip(PartitionNo, Offset),
     Undo,
 }
 
@@ -78,12 +79,19 @@ impl Change<'_> {
 
     /// The command without its plan token, and each of its flags.
     fn command(&self, group: &str, topic: &str) -> Vec<String> {
-        let verb = if let Self::Undo = self { "undo" } else { "reset" };
+        let verb = match self {
+            Self::Reset { .. } => "reset",
+            Self::Skip(..) => "skip",
+            Self::Undo => "undo",
+        };
         let mut parts = vec![format!("quorate group {verb} {group}"), format!("--topic {topic}")];
         if let Self::Reset { to, partitions } = self {
             parts.push(format!("--to {}", shlex::try_quote(to).unwrap_or_default()));
             let numbers: Vec<String> = partitions.iter().map(u32::to_string).collect();
             parts.extend((!numbers.is_empty()).then(|| format!("--partition {}", numbers.join(","))));
+        }
+        if let Self::Skip(partition, offset) = self {
+            parts.push(format!("--offset {}:{}", partition.get(), offset.get()));
         }
         parts
     }

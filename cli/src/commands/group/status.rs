@@ -18,6 +18,7 @@ const ITEMS_MAX: usize = 20;
 /// Member names are shortened to these many columns in the tables of partitions and of members.
 const OWNER_WIDTH: usize = 24;
 const MEMBER_WIDTH: usize = 44;
+const DELETED_UNREAD: &str = "Retention has deleted unconsumed records; see `quorate group reset`:";
 
 pub fn list(groups: &[GroupSummary]) -> Text {
     let mut text = Text::default();
@@ -80,13 +81,20 @@ pub fn total_lag(groups: &[GroupStatus]) -> Text {
     }
     text.table(&["group", "topic", "lag", "age"], rows, &[2, 3]);
     let failures: BTreeSet<String> = groups.iter().flat_map(|group| &group.partitions).filter_map(failure).collect();
+    let lost = groups.iter().flat_map(|group| {
+        let lost = group.partitions.iter().filter_map(deleted_unread);
+        lost.map(|partition| format!("{} in {partition}", group.description.name))
+    });
+    section(&mut text, DELETED_UNREAD, lost);
     section(&mut text, "No response:", failures.into_iter());
     text
 }
 
-pub fn deleted(status: &GroupStatus) -> Text {
+pub fn deleted(status: &GroupStatus, topic: Option<&str>) -> Text {
     let mut text = Text::default();
-    text.line(&format!("Deleted group {}; see `quorate audit show`.", status.description.name));
+    let group = &status.description.name;
+    let what = topic.map_or(format!("Deleted group {group}"), |topic| format!("Removed group {group} from {topic}"));
+    text.line(&format!("{what}; see `quorate audit show`."));
     if !status.partitions.is_empty() {
         text.line("Its offsets were:");
         offsets_table(&mut text, status);
@@ -103,24 +111,38 @@ fn offsets_table(text: &mut Text, status: &GroupStatus) {
 
 /// The lag of several partitions.
 struct Total {
-    /// The sum over the partitions that responded.
+    /// The sum over the partitions whose lag is known.
     lag: u64,
+    deleted_unread: u64,
     age: Option<Duration>,
+    /// All partitions have responded.
     is_complete: bool,
+    /// None of them has records but no offset.
+    has_offsets: bool,
 }
 
 impl Total {
     fn of(partitions: &[&GroupPartition]) -> Self {
         let known = || partitions.iter().filter_map(|partition| partition.progress.as_ref().ok());
         Self {
-            lag: known().map(|progress| progress.lag).sum(),
+            lag: known().filter_map(|progress| progress.lag).sum(),
+            deleted_unread: known().map(|progress| progress.deleted_unread).sum(),
             age: known().filter_map(|progress| progress.lag_age).max(),
             is_complete: known().count() == partitions.len(),
+            has_offsets: known().all(|progress| progress.lag.is_some()),
         }
     }
 
     fn count(&self) -> String {
-        format!("{}{}", if self.is_complete { "" } else { ">=" }, self.lag)
+        match self.lag {
+            lag if self.is_exact() => lag.to_string(),
+            0 if !self.has_offsets => "unknown".to_owned(),
+            lag => format!(">={lag}"),
+        }
+    }
+
+    fn is_exact(&self) -> bool {
+        self.is_complete && self.has_offsets
     }
 
     fn sentence(&self) -> String {
@@ -131,8 +153,9 @@ impl Total {
     /// A partial sum would mislead a program that watches it, so it is left out.
     fn json(&self) -> Value {
         json!({
-            "lag": self.is_complete.then_some(self.lag),
-            "lag_age_ms": self.age.filter(|_| self.is_complete).map(millis),
+            "lag": self.is_exact().then_some(self.lag),
+            "lag_age_ms": self.age.filter(|_| self.is_exact()).map(millis),
+            "deleted_unread": self.is_complete.then_some(self.deleted_unread),
             "complete": self.is_complete,
         })
     }
@@ -164,7 +187,10 @@ fn millis(duration: Duration) -> u64 {
 /// The partition, its offset, its end, its lag and the lag's age.
 fn lag_cells(partition: &GroupPartition) -> Vec<String> {
     let cells = match &partition.progress {
-        Ok(p) => [offset(p.offset), p.high_watermark.get().to_string(), p.lag.to_string(), age(p.lag_age)],
+        Ok(p) => {
+            let lag = p.lag.map_or("?".to_owned(), |lag| lag.to_string());
+            [offset(p.offset), p.high_watermark.get().to_string(), lag, age(p.lag_age)]
+        }
         Err(_) => ["?"; 4].map(str::to_owned),
     };
     std::iter::once(partition.partition.get().to_string()).chain(cells).collect()
@@ -228,14 +254,17 @@ fn failure(partition: &GroupPartition) -> Option<String> {
     Some(format!("{topic}/{number}: {} ({})", escape(&refusal.message), refusal.reason.as_str()))
 }
 
+fn deleted_unread(partition: &GroupPartition) -> Option<String> {
+    let progress = partition.progress.as_ref().ok().filter(|p| p.is_trimmed() || p.deleted_unread > 0)?;
+    let name = format!("{}/{}", partition.topic, partition.partition.get());
+    let lost = plural(progress.deleted_unread, "record");
+    let low = progress.low_watermark.get();
+    Some(format!("{name}: {lost}; the offset is {}, and the oldest record is {low}", offset(progress.offset)))
+}
+
 /// Lists the partitions that the group cannot consume.
 fn problems(text: &mut Text, partitions: &[&GroupPartition]) {
-    let trimmed = partitions.iter().filter_map(|partition| {
-        let progress = partition.progress.as_ref().ok().filter(|progress| progress.is_trimmed())?;
-        let (topic, number, low) = (&partition.topic, partition.partition.get(), progress.low_watermark.get());
-        Some(format!("{topic}/{number}: the offset is {}, and the oldest record is {low}", offset(progress.offset)))
-    });
-    section(text, "Retention has deleted unconsumed records; see `quorate group reset`:", trimmed);
+    section(text, DELETED_UNREAD, partitions.iter().filter_map(|partition| deleted_unread(partition)));
     section(text, "No response:", partitions.iter().filter_map(|partition| failure(partition)));
 }
 
@@ -293,7 +322,8 @@ fn partition_json(partition: &GroupPartition) -> Value {
         "offset": progress.and_then(|p| p.offset).map(Offset::get),
         "low_watermark": progress.map(|p| p.low_watermark.get()),
         "high_watermark": progress.map(|p| p.high_watermark.get()),
-        "lag": progress.map(|p| p.lag),
+        "lag": progress.and_then(|p| p.lag),
+        "deleted_unread": progress.map(|p| p.deleted_unread),
         "lag_age_ms": progress.and_then(|p| p.lag_age).map(millis),
         "trimmed": progress.map(PartitionProgress::is_trimmed),
         "error": error.map(|refusal| json!({ "reason": refusal.reason.as_str(), "message": refusal.message })),

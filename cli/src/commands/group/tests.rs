@@ -18,7 +18,7 @@ fn troubled_group(member: &str, reason: &str) -> GroupStatus {
     let failing = filled!(PartitionProgress {
         offset: Some(Offset(17)),
         high_watermark: Offset(40),
-        lag: 23,
+        lag: Some(23),
         lag_age: Some(Duration::from_secs(75)),
         retries: vec![filled!(Retry { offset: Offset(17), not_before: LogTime(5_000_000), failures: vec![failure] })],
         as_of: LogTime(1_000_000)
@@ -27,7 +27,8 @@ fn troubled_group(member: &str, reason: &str) -> GroupStatus {
         offset: Some(Offset(5)),
         low_watermark: Offset(8),
         high_watermark: Offset(9),
-        lag: 1,
+        lag: Some(1),
+        deleted_unread: 3,
         owner: Some("a-dead-member".to_owned())
     });
     let down = Refusal::new(Reason::NoLeader, "no leader", "", "");
@@ -71,7 +72,7 @@ Retrying:
   0:17 is due in 4.0 s; attempt 3 failed on worker-1: ledger is down
 
 Retention has deleted unconsumed records; see `quorate group reset`:
-  default/orders/1: the offset is 5, and the oldest record is 8
+  default/orders/1: 3 records; the offset is 5, and the oldest record is 8
 
 No response:
   default/orders/2: no leader (NO_LEADER)";
@@ -96,6 +97,20 @@ fn json_has_no_total_while_a_partition_is_missing() {
     group.partitions.pop();
     let value = status::lag_json(&[group]);
     assert_eq!((&value["lag"], &value["groups"][0]["lag_age_ms"]), (&json!(24), &json!(75_000)));
+}
+
+#[test]
+fn the_lag_is_unknown_where_the_group_has_no_offset() {
+    let mut group = troubled_group("worker-1", "ledger is down");
+    group.partitions.truncate(2);
+    let forget = |group: &mut GroupStatus, index: usize| {
+        group.partitions[index].progress = Ok(filled!(PartitionProgress { high_watermark: Offset(9) }));
+    };
+    forget(&mut group, 1);
+    assert!(status::partition_lag(&group).to_string().starts_with("settlement: lag >=23"));
+    assert_eq!(status::describe_json(&group)["lag"], Value::Null);
+    forget(&mut group, 0);
+    assert!(status::partition_lag(&group).to_string().starts_with("settlement: lag unknown\n"));
 }
 
 fn report(plan: Option<&str>) -> GroupResetReport {

@@ -49,7 +49,7 @@ pub struct TraceArgs {
     created_at: Option<i64>,
 }
 
-fn parse_position(text: &str) -> Result<(PartitionNo, Offset), String> {
+pub fn parse_position(text: &str) -> Result<(PartitionNo, Offset), String> {
     let numbers = text.split_once(':').and_then(|(partition, offset)| partition.parse().ok().zip(offset.parse().ok()));
     numbers
         .map(|(partition, offset)| (PartitionNo(partition), Offset(offset)))

@@ -123,14 +123,19 @@ fn state(group: &GroupTrace) -> (&'static str, &'static str) {
         RecordState::InFlight => ("in_flight", "delivered, not acknowledged"),
         RecordState::Retrying => ("retrying", "failed, not acknowledged"),
         RecordState::Done => {
-            // A record that was acknowledged stays so if a reset is undone.
-            let mut kinds = group.events.iter().map(|event| event.kind);
+            // A record that was processed once stays so, whatever moves have crossed it since.
+            let kinds = || group.events.iter().map(|event| event.kind);
             let is_move = |kind: &Kind| matches!(kind, Kind::Seek | Kind::Reset);
-            match kinds.clone().rfind(|kind| !is_move(kind)) {
+            // Each move reverses the record's state, so after an even number it was done before them.
+            let is_skipped = kinds().rev().take_while(is_move).count() % 2 == 1;
+            match kinds().rfind(|kind| matches!(kind, Kind::Acked | Kind::DeadLettered)) {
                 Some(Kind::Acked) => ("acknowledged", "acknowledged"),
-                Some(Kind::DeadLettered) => ("dead_lettered", "dead-lettered"),
-                _ if kinds.any(|kind| is_move(&kind)) => ("skipped", "skipped by a move of the group's offset"),
-                _ => ("done", "acknowledged, dead-lettered or skipped"),
+                Some(_) => ("dead_lettered", "dead-lettered"),
+                None if kinds().any(|kind| kind == Kind::Committed) => {
+                    ("committed", "committed by a Kafka client, which may or may not have read it")
+                }
+                None if is_skipped => ("skipped", "skipped by a move of the group's offset"),
+                None => ("done", "acknowledged, dead-lettered or skipped"),
             }
         }
         _ => ("unknown", "in a state that this version does not know"),
@@ -200,6 +205,7 @@ fn describe(event: &TraceEvent) -> String {
     match event.kind {
         Kind::Delivered => format!("delivered to {actor}, attempt {attempt}"),
         Kind::Acked => format!("acknowledged{by}"),
+        Kind::Committed => format!("offset committed beyond it{by}"),
         Kind::Nacked => format!("nacked{by}, attempt {attempt}{reason}"),
         Kind::DeadLettered => format!("dead-lettered{by}"),
         Kind::Requeued => format!("requeued{by}"),
@@ -286,6 +292,9 @@ The history is complete, from the commit until 1970-01-01 00:00:50.000Z.";
         assert_eq!(name(&[Kind::Delivered, Kind::Reset]), "skipped");
         assert_eq!(name(&[Kind::Acked, Kind::Reset, Kind::Reset]), "acknowledged");
         assert_eq!(name(&[Kind::Nacked, Kind::DeadLettered]), "dead_lettered");
+        assert_eq!(name(&[Kind::Acked, Kind::Reset, Kind::Delivered, Kind::Reset]), "acknowledged");
+        assert_eq!(name(&[Kind::Reset, Kind::Reset]), "done", "its acknowledgement has been evicted");
+        assert_eq!(name(&[Kind::Committed]), "committed");
         let retried = [Kind::DeadLettered, Kind::Requeued, Kind::Acked];
         assert_eq!(name(&retried), "acknowledged");
     }

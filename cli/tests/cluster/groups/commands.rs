@@ -196,6 +196,54 @@ fn a_reset_needs_a_current_plan_and_an_idle_group_and_can_be_undone() {
 }
 
 #[test]
+fn a_reset_a_skip_and_a_removal_change_only_what_they_name() {
+    create("stuck", 2);
+    feed("produce stuck --format csv --key-field 1", numbers(0..60)).ok();
+    runtime().block_on(async {
+        let client = shared().client().await.expect("connects");
+        let mut consumer = member(&client, "stuck").build().await.expect("joins");
+        for _ in 0..60 {
+            let delivery = next(&mut consumer).await;
+            let is_stuck = delivery.offset.get() == 3;
+            drop(if is_stuck { delivery.nack(Duration::from_secs(3_600), "stuck") } else { delivery.ack() });
+        }
+        within("the close", consumer.close()).await.expect("closed");
+    });
+    let lags = || each(&idle("stuck")["partitions"], "lag");
+    assert_eq!(execute("group reset stuck --topic stuck --to 4 --partition 0")["redelivered"], 0);
+    assert_eq!(lags(), json!([0, 1]));
+    assert_fails(&run("group skip stuck --topic stuck --offset 1:4"), 2, "does not wait");
+    execute("group skip stuck --topic stuck --offset 1:3");
+    assert_eq!(lags(), json!([0, 0]));
+    let state = |record: &str| json(&format!("trace stuck --offset {record}"))["groups"][0]["state"].clone();
+    assert_eq!([state("1:3"), state("1:4")], ["skipped", "acknowledged"]);
+    execute("group undo stuck");
+    assert_eq!(lags(), json!([0, 1]));
+
+    // The observers do not believe the end that a caller states.
+    runtime().block_on(async {
+        let routes = shared().client().await.expect("connects").routes();
+        let beyond = v1::PartitionReset { after: Some(1 << 40), high_watermark: 1 << 40, ..Default::default() };
+        let request = v1::ResetGroupRequest {
+            group: "stuck".to_owned(),
+            topic: "stuck".to_owned(),
+            topic_id: routes.topic("default/stuck").expect("a topic").id.to_bytes().to_vec().into(),
+            partitions: vec![beyond],
+            ..Default::default()
+        };
+        let leader = Endpoint::from_shared(format!("http://{}", routes.observer_leader)).expect("an address");
+        let refused = GroupsClient::new(leader.connect_lazy()).reset_group(request).await.expect_err("refused");
+        assert!(refused.message().contains("but it ends at"), "{refused}");
+    });
+
+    create("stuck-too", 1);
+    execute("group reset stuck --topic stuck-too --to 0");
+    assert_eq!(each(&json("group delete stuck --topic stuck")["partitions"], "lag"), json!([0, 1]));
+    assert_eq!(each(&idle("stuck")["topics"], "topic"), json!(["default/stuck-too"]));
+    assert_fails(&run("group delete stuck --topic stuck"), 2, "does not use");
+}
+
+#[test]
 fn a_reset_applies_in_partitions_that_were_down_when_it_was_executed() {
     const RESET: &str = "group reset g --topic orders --to earliest";
     let cluster = cluster();
@@ -354,4 +402,11 @@ fn dead_letters_are_retried_for_their_group_only_or_discarded() {
     assert_fails(&run("dlq discard poison --all"), 2, "1 dead letter; add --yes");
     assert_eq!(text("dlq discard poison --all --yes"), "Discarded 1 dead letter of poison: 5\n");
     assert_eq!(each(&json("dlq list poison --all")["dead_letters"], "settled"), Value::from(vec![true; 6]));
+
+    json("resolve poison payment-9");
+    let audit = run("audit show").ok().text();
+    let retry = "dlq retry poison (--topic default/poison --offset 0:1)";
+    for entry in [retry, "dlq retry poison (1)", "dlq discard poison (3)", "resolve default/poison (payment-9)"] {
+        assert!(audit.contains(entry), "{entry}: {audit}");
+    }
 }

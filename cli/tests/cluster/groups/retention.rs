@@ -6,8 +6,8 @@ use quorate_chaos::cluster::Cluster;
 use quorate_client::{Client, Offset, PartitionNo, Reason, Record, StartAt};
 
 use super::fixture::{next, next_error};
-use super::trace::{acknowledge, json, reset};
-use crate::common::{eventually, until};
+use super::trace::{acknowledge, json, reset, run};
+use crate::common::{eventually, scrape, until};
 
 /// Counts the index files below `path`. Each closed segment has one.
 fn closed_segments(path: &Path) -> usize {
@@ -81,8 +81,23 @@ pub async fn the_slowest_group_holds_records_back(cluster: &Cluster, client: &Cl
 }
 
 pub async fn a_trimmed_offset_is_an_error_and_stays(cluster: &Cluster, client: &Client) {
-    let mut topic = SmallTopic::create(cluster, client, "unheld", "", &["late"]);
+    let mut topic = SmallTopic::create(cluster, client, "unheld", "", &["late", "failing"]);
+    // The topic holds its records back until the first one is a dead letter.
+    json(cluster, "topic alter unheld --retain-until-consumed");
     topic.fill().await;
+    let mut failing = client.consumer("unheld").group("failing").build().await.expect("joins");
+    next(&mut failing).await.dead_letter("no such account").await.expect("committed");
+    for _ in 1..5 {
+        next(&mut failing).await.ack().await.expect("committed");
+    }
+    let is_stored = || json(cluster, "group lag failing")["lag"] == 0;
+    until("the dead letter", || is_stored().then_some(()));
+    let alter = "topic alter unheld --retain-until-consumed=false";
+    if let Some(plan) =
+        run(cluster, &format!("{alter} --output json")).json()["plan"].as_str().filter(|plan| !plan.is_empty())
+    {
+        json(cluster, &format!("{alter} --plan {plan}"));
+    }
     let mut low = 0;
     while low < 3 {
         low = topic.trimmed_beyond(low).await;
@@ -93,10 +108,25 @@ pub async fn a_trimmed_offset_is_an_error_and_stays(cluster: &Cluster, client: &
     consumer.close().await.expect("closed");
     let status = client.admin().describe_group("late").await.expect("described");
     assert_eq!(status.partitions[0].progress.as_ref().expect("reachable").offset, Some(Offset(0)));
+    let lag = json(cluster, "group lag late");
+    assert!(lag["lag"] == 2 && lag["deleted_unread"] == 3, "{lag}");
+    let warning = "group late: retention has deleted 3 unacknowledged records";
+    until("a warning", || run(cluster, "cluster health").text().contains(warning).then_some(()));
     let trace = client.trace("unheld", PartitionNo(0), Offset(0)).await;
     assert_eq!(trace.expect_err("the record is deleted").reason, Reason::OffsetOutOfRange);
 
     let mut consumer = member().on_out_of_range(StartAt::Earliest).build().await.expect("joins");
     assert_eq!(next(&mut consumer).await.offset, Offset(3));
     consumer.close().await.expect("closed");
+    let audit = run(cluster, "audit export").ok().text();
+    assert!(audit.contains("from 0; unacknowledged records that retention had deleted: 3"), "{audit}");
+    let pages: String = (1..=3).map(|node| scrape(cluster.ports().node_metrics(node))).collect();
+    assert!(pages.contains("quorate_group_deleted_unread_skipped_total 3\n"));
+
+    json(cluster, "dlq retry failing 0");
+    let copy = next(&mut failing).await;
+    assert_eq!((copy.offset, copy.value.len(), copy.headers.len()), (Offset(0), 260 << 10, 0));
+    copy.ack().await.expect("committed");
+    assert!(is_stored());
+    failing.close().await.expect("closed");
 }

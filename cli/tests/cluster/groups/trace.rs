@@ -12,7 +12,7 @@ use crate::common::{cluster, kill_nodes, quorate, runtime, until, CommandOutput}
 const ACCOUNT: &str = "account-7";
 const BY_KEY: &str = "trace traced --idempotency-key payment-1";
 
-fn run(cluster: &Cluster, command: &str) -> CommandOutput {
+pub fn run(cluster: &Cluster, command: &str) -> CommandOutput {
     quorate(cluster, &command.split(' ').chain(["--timeout", "60s"]).collect::<Vec<_>>())
 }
 

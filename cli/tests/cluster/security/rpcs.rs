@@ -221,6 +221,7 @@ fn sample(method: &str, described: &TopicDescription, task: u64) -> (Bytes, Expe
             forbidden!(v1::RoleMembersRequest { role, principals: vec![user] })
         }
 
+        "Session.RecordCall" => forbidden!(internal::RecordCallRequest { node: 1 }),
         "Session.Open" => forbidden!(internal::SessionUp {}),
         "Session.ExitNotice" | "Session.Supervise" => {
             forbidden!(internal::ExitNoticeRequest { node: 1, keep_alive: true })

@@ -129,6 +129,23 @@ impl DeadLetter {
             && (self.truncated || (record.value == self.value && record.headers == self.headers))
     }
 
+    /// The original, as far as the dead letter has it, with this log time. `None` if it is truncated.
+    #[cfg_attr(not(feature = "net"), allow(dead_code))]
+    pub(crate) fn into_original(self, log_time: LogTime) -> Option<ConsumerRecord> {
+        (!self.truncated).then(|| ConsumerRecord {
+            partition: self.partition,
+            offset: self.offset,
+            key: self.key,
+            value: self.value,
+            value_is_null: self.value_is_null,
+            headers: self.headers,
+            idempotency_key: self.idempotency_key,
+            timestamp: self.timestamp,
+            log_time,
+            ..ConsumerRecord::default()
+        })
+    }
+
     /// The record to publish. Its idempotency key consists of the origin ID of the original's topic, the original's
     /// position, and the committed `Nack.dead_letter_id`. So every owner uses the same one, even after a recovery.
     #[must_use]

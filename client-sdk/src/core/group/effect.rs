@@ -7,6 +7,7 @@ use quorate_proto::v1;
 
 use super::dead_letter::DeadLetter;
 use super::event::GroupEvent;
+use crate::core::consumer_record::ConsumerRecord;
 use crate::core::start_at::StartAt;
 
 /// Identifies one `Groups.Join` stream of a member.
@@ -78,6 +79,8 @@ pub enum Request {
     },
     /// `Log.ListOffsets`. The position is never [`StartAt::Offset`].
     ListOffset(StartAt),
+    /// Read a requeued record that retention has deleted from its dead letter (`Progress.copies`).
+    RequeuedCopy(Offset),
     /// Publish `letter.to_record(…)` to the group's dead-letter topic, and create the topic if necessary (protocol
     /// G4). The core repeats the request after any error.
     DeadLetter {
@@ -106,6 +109,8 @@ pub enum Response {
     },
     /// The offset of the position.
     ListOffset(Offset),
+    /// The record, or `None` if no copy of it is left.
+    RequeuedCopy(Option<Box<ConsumerRecord>>),
     /// The dead letter is committed.
     DeadLetter,
 }

@@ -11,14 +11,14 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1;
 
-use super::groups::read_progress;
+use super::groups::{describe_offsets, read_progress};
 use super::handle::Admin;
 use crate::core::consumer_record::ConsumerRecord;
 use crate::core::group::dead_letter::DeadLetter;
 use crate::core::routes::TopicRoutes;
 use crate::core::start_at::StartAt;
 use crate::net::consumer::stream::{Consumer, ConsumerBuilder};
-use crate::net::leader_client::CallError;
+use crate::net::leader_client::{CallError, LeaderClient};
 use crate::net::transport::channels::offsets;
 
 /// The only partition of a dead-letter topic.
@@ -109,6 +109,21 @@ impl Admin {
         cursor.gaps.ranges().for_each(|gap| ids.remove_range(gap));
         Ok(DeadLetterQueue { routes: Some(routes), ids, unsettled: cursor.unacked(), ..queue })
     }
+
+    /// Rebuilds a requeued record of the leader's partition from its dead letter. `None` if it has none.
+    pub(crate) async fn requeued_copy(
+        &self,
+        leader: &mut LeaderClient,
+        group: &GroupName,
+        offset: Offset,
+    ) -> Result<Option<ConsumerRecord>, Refusal> {
+        let progress = describe_offsets(leader, group.as_str(), 0, self.call_timeout()).await?.progress;
+        let copies = progress.unwrap_or_default().copies;
+        let Some(copy) = copies.iter().find(|copy| copy.offset == offset.get()) else { return Ok(None) };
+        let stored = self.dead_letters(group.as_str()).await?.get(Offset(copy.dead_letter)).await?;
+        let is_copy = |letter: &DeadLetter| (letter.partition, letter.offset) == (leader.partition, offset);
+        Ok(stored.letter.ok().filter(is_copy).and_then(|letter| letter.into_original(stored.stored_at)))
+    }
 }
 
 impl DeadLetterQueue {
@@ -142,14 +157,15 @@ impl DeadLetterQueue {
     }
 
     /// Has the original records of these dead letters delivered again, to this group only and with a new attempt count,
-    /// and settles the dead letters. A record that fails again gets a new dead letter.
+    /// and settles the dead letters. A record that fails again gets a new dead letter. If retention has deleted an
+    /// original, the member delivers the dead letter's copy.
     ///
     /// Each record is requeued before its dead letter is settled. An interrupted call therefore loses nothing, but
     /// repeating it may deliver one record twice.
     ///
     /// # Errors
     /// `OFFSET_OUT_OF_RANGE` if an ID does not exist; nothing is retried then. Other failures are in the report, such
-    /// as `OFFSET_OUT_OF_RANGE` if retention has deleted an original, `UNKNOWN_TOPIC` or `STALE_INCARNATION` if its
+    /// as `OFFSET_OUT_OF_RANGE` if only a truncated copy is left, `UNKNOWN_TOPIC` or `STALE_INCARNATION` if its
     /// topic is gone, and `LIMIT_EXCEEDED` if 1 000 records of its partition are requeued already.
     pub async fn retry(&mut self, ids: &[Offset]) -> Result<SettleReport, Refusal> {
         let (selected, already_settled) = self.select(ids)?;
@@ -168,7 +184,7 @@ impl DeadLetterQueue {
     /// `OFFSET_OUT_OF_RANGE` if an ID does not exist; the failure of the dead-letter topic's partition.
     pub async fn discard(&mut self, ids: &[Offset]) -> Result<SettleReport, Refusal> {
         let (settled, already_settled) = self.select(ids)?;
-        self.settle(&settled).await?;
+        self.settle(&settled, Settlement::Discarded).await?;
         self.report_discarded(&settled).await;
         Ok(SettleReport { settled, already_settled, ..SettleReport::default() })
     }
@@ -179,7 +195,7 @@ impl DeadLetterQueue {
     /// The failure of the dead-letter topic's partition.
     pub async fn discard_all(&mut self) -> Result<SettleReport, Refusal> {
         let settled = self.unsettled.clone();
-        self.settle(&settled).await?;
+        self.settle(&settled, Settlement::Discarded).await?;
         self.report_discarded(&settled).await;
         Ok(SettleReport { settled, ..SettleReport::default() })
     }
@@ -304,7 +320,7 @@ impl DeadLetterQueue {
             Ok(letter) => letter,
             Err(cause) => return Ok(Retried::No(cause)),
         };
-        if let Err(cause) = self.requeue(&letter).await {
+        if let Err(cause) = self.requeue(id, &letter).await {
             if !matches!(cause.reason, Reason::OffsetOutOfRange | Reason::StaleIncarnation) {
                 blocked.insert((letter.topic_id, letter.partition));
             }
@@ -312,7 +328,7 @@ impl DeadLetterQueue {
         }
         let mut one = OffsetSet::default();
         one.insert(id);
-        self.settle(&one).await.map(|()| Retried::Yes).map_err(|cause| {
+        self.settle(&one, Settlement::Retried).await.map(|()| Retried::Yes).map_err(|cause| {
             let message = format!("the record was requeued, but its dead letter may be unsettled: {}", cause.message);
             let action = "discard this dead letter, and retry the others".to_owned();
             let mut refusal = cause;
@@ -322,7 +338,7 @@ impl DeadLetterQueue {
         })
     }
 
-    async fn requeue(&self, letter: &DeadLetter) -> Result<(), Refusal> {
+    async fn requeue(&self, id: Offset, letter: &DeadLetter) -> Result<(), Refusal> {
         let routes = match self.admin.topic_routes(&letter.topic, letter.topic_id).await {
             Err(stale) if stale.reason == Reason::StaleIncarnation => {
                 self.recovered_topic(letter).await?.ok_or(stale)?
@@ -331,7 +347,9 @@ impl DeadLetterQueue {
         };
         let mut leader = self.admin.leader_client(&routes, letter.partition)?;
         let (group, cluster_id) = (self.group.to_string(), leader.cluster_id());
-        let request = v1::RequeueRequest { partition: None, group, offset: letter.offset.get(), cluster_id };
+        let dead_letter = (!letter.truncated).then_some(id.get());
+        let request =
+            v1::RequeueRequest { partition: None, group, offset: letter.offset.get(), cluster_id, dead_letter };
         let call = leader.call_on(self.admin.call_timeout(), |channel, partition| {
             let request = v1::RequeueRequest { partition: Some(partition), ..request.clone() };
             async move { offsets(channel).requeue(request).await }
@@ -393,12 +411,13 @@ impl DeadLetterQueue {
     }
 
     /// Acknowledges these dead letters in the progress of the dead-letter cursor.
-    async fn settle(&mut self, ids: &OffsetSet) -> Result<(), Refusal> {
+    async fn settle(&mut self, ids: &OffsetSet, settlement: Settlement) -> Result<(), Refusal> {
         let Some(routes) = self.routes.as_ref().filter(|_| !ids.is_empty()) else { return Ok(()) };
         let mut leader = self.admin.leader_client(routes, PARTITION)?;
         let request = v1::CommitRequest {
             group: GroupName::DEAD_LETTER_CURSOR.to_owned(),
             acks: ids.to_wire(),
+            retried: settlement == Settlement::Retried,
             cluster_id: leader.cluster_id(),
             ..v1::CommitRequest::default()
         };
@@ -410,6 +429,12 @@ impl DeadLetterQueue {
         ids.ranges().for_each(|range| self.unsettled.remove_range(range));
         Ok(())
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Settlement {
+    Retried,
+    Discarded,
 }
 
 /// What became of one dead letter.

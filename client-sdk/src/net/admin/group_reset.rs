@@ -26,6 +26,8 @@ const LABEL_MAX: usize = 100;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResetTarget {
     position: StartAt,
+    /// Only this record is skipped, and `position` is unused.
+    record: Option<Offset>,
     /// Empty means all partitions.
     partitions: BTreeSet<PartitionNo>,
     label: String,
@@ -42,11 +44,17 @@ impl ResetTarget {
             StartAt::Time(time) => format!("log time {time}"),
             StartAt::LastBytes(bytes) => format!("the last {bytes} bytes"),
         };
-        Self { position, partitions: BTreeSet::new(), label }
+        Self { position, record: None, partitions: BTreeSet::new(), label }
     }
 
-    /// Moves only these partitions, unless there are none. The others keep their committed offset. Like all partitions,
-    /// they lose the acknowledgements above it and their attempt counts.
+    /// Acknowledges one record, and changes nothing else.
+    #[must_use]
+    pub fn skip(partition: PartitionNo, offset: Offset) -> Self {
+        let target = Self::new(StartAt::Offset(offset)).partitions([partition]);
+        Self { record: Some(offset), ..target.label(format!("skip record {}", offset.get())) }
+    }
+
+    /// Moves only these partitions, unless there are none. The others are not touched.
     #[must_use]
     pub fn partitions(mut self, partitions: impl IntoIterator<Item = PartitionNo>) -> Self {
         self.partitions = partitions.into_iter().collect();
@@ -58,10 +66,6 @@ impl ResetTarget {
     pub fn label(mut self, label: impl Into<String>) -> Self {
         self.label = label.into();
         self
-    }
-
-    fn position_in(&self, partition: PartitionNo) -> Option<StartAt> {
-        (self.partitions.is_empty() || self.partitions.contains(&partition)).then_some(self.position)
     }
 
     fn description(&self) -> String {
@@ -87,7 +91,7 @@ pub struct GroupResetReport {
     pub plan: Option<String>,
     /// The group did not exist, so the reset creates it.
     pub creates_group: bool,
-    /// All partitions of the topic, in order.
+    /// The partitions that it changes, in order.
     pub partitions: Vec<OffsetChange>,
     /// Partitions that have not confirmed the executed reset. Each applies it before it serves the group again.
     pub pending: Vec<PartitionNo>,
@@ -104,7 +108,8 @@ pub struct OffsetChange {
     pub partition: PartitionNo,
     /// The committed offset before the reset.
     pub before: Option<Offset>,
-    /// The committed offset after the reset. Without one, the next consumer's start policy applies.
+    /// The offset that the reset sets. Without one, the next consumer's start policy applies. After a move forwards,
+    /// the committed offset also advances over the records that are already acknowledged.
     pub after: Option<Offset>,
     /// The number of acknowledged records that are delivered again. It includes those above `before`.
     pub redelivered: u64,
@@ -123,10 +128,19 @@ impl OffsetChange {
             let lag = unacked.count();
             unacked.remove_range(Offset::ZERO..after);
             change.skipped = lag - unacked.count();
-            change.redelivered =
-                progress.gaps.count_missing_in(after..progress.high_watermark).saturating_sub(unacked.count());
+            if progress.offset.is_none_or(|before| after <= before) {
+                let replayed = after.max(progress.low_watermark)..progress.high_watermark;
+                change.redelivered = progress.gaps.count_missing_in(replayed).saturating_sub(unacked.count());
+            }
         }
         change
+    }
+
+    fn of_skip(partition: PartitionNo, progress: &PartitionProgress, record: Offset) -> Self {
+        let mut acked = progress.acked.clone();
+        acked.insert(record);
+        let after = progress.offset.map(|offset| acked.first_missing_from(offset));
+        Self { partition, before: progress.offset, after, redelivered: 0, skipped: 1 }
     }
 }
 
@@ -136,6 +150,15 @@ enum Destination<'a> {
     Target(&'a ResetTarget),
     /// The offsets before this reset.
     Before(&'a v1::GroupReset),
+}
+
+impl Destination<'_> {
+    fn changes(self, partition: PartitionNo) -> bool {
+        match self {
+            Self::Target(target) => target.partitions.is_empty() || target.partitions.contains(&partition),
+            Self::Before(reset) => reset.partitions.iter().any(|old| old.partition == partition.get()),
+        }
+    }
 }
 
 impl Admin {
@@ -152,12 +175,15 @@ impl Admin {
         self.reset(group, topic, target, None).await
     }
 
-    /// Sets a group's offsets in all partitions of a topic, atomically, and creates the group if necessary. It sets
+    /// Sets a group's offsets in the target's partitions, atomically, and creates the group if necessary. It sets
     /// exactly the offsets of the [plan](Self::plan_group_reset) that returned `token`, and waits up to 3 s for each
     /// partition to apply them. The reset is audited.
     ///
+    /// A move forwards keeps the acknowledgements above the new offset. Any other has all records from there on
+    /// delivered again.
+    ///
     /// # Errors
-    /// `GROUP_ACTIVE` while the group has members; `OFFSET_OUT_OF_RANGE` if a new offset is outside its partition;
+    /// `GROUP_ACTIVE` while members consume the topic; `OFFSET_OUT_OF_RANGE` if a new offset is outside its partition;
     /// `PLAN_STALE` if the group has changed since the plan; `UNKNOWN_TOPIC`; or the failure of a partition that does
     /// not respond. No offset moves unless [`Refusal::maybe_applied`] is set.
     pub async fn reset_group(
@@ -207,8 +233,7 @@ impl Admin {
         let description = self.find_group(&group).await?;
         let id = routes.id.to_bytes();
         let known = description.iter().flat_map(|group| &group.topics).find(|topic| topic.topic_id == id[..]);
-        let reset_epoch = known.map(|topic| topic.reset_epoch);
-        let report = self.move_offsets(&group, &routes, reset_epoch, Destination::Target(target), plan).await?;
+        let report = self.move_offsets(&group, &routes, known, Destination::Target(target), plan).await?;
         Ok(GroupResetReport { creates_group: description.is_none(), ..report })
     }
 
@@ -223,21 +248,21 @@ impl Admin {
         };
         let id = TopicId::from_slice(&topic.topic_id).unwrap_or_default();
         let routes = self.topic_routes(&topic.topic, id).await?;
-        self.move_offsets(&group, &routes, Some(topic.reset_epoch), Destination::Before(reset), plan).await
+        self.move_offsets(&group, &routes, Some(topic), Destination::Before(reset), plan).await
     }
 
-    /// Reads all partitions, and sends the dry run or the execution. `reset_epoch` is `None` if the topic is new to the
-    /// group.
+    /// Reads the partitions, and sends the dry run or the execution. `used` is `None` if the topic is new to the group.
     async fn move_offsets(
         &self,
         group: &GroupName,
         routes: &Arc<TopicRoutes>,
-        reset_epoch: Option<u64>,
+        used: Option<&v1::GroupTopic>,
         destination: Destination<'_>,
         plan: Option<&str>,
     ) -> Result<GroupResetReport, Refusal> {
         let mut reads = Vec::new();
-        for partition in routes.partitions.keys() {
+        for partition in routes.partitions.keys().filter(|partition| destination.changes(**partition)) {
+            let reset_epoch = used.map(|used| used.reset_epoch(partition.get()));
             reads.push(self.read_move(self.leader_client(routes, *partition)?, group, reset_epoch, destination));
         }
         let read: Vec<_> = concurrently(reads).await.into_iter().collect::<Result<_, _>>()?;
@@ -257,15 +282,18 @@ impl Admin {
         };
         let response = self.observers().call(request, rpc!(GroupsClient::reset_group)).await?;
         // The observers return the offsets of the dry run, which are the ones that count.
-        let change = |(reset, (_, progress)): (&v1::PartitionReset, &(_, PartitionProgress))| {
-            OffsetChange::new(PartitionNo(reset.partition), progress, reset.after.map(Offset))
+        let change = |(reset, (_, progress)): (&v1::PartitionReset, &(_, PartitionProgress))| match reset.skip {
+            Some(record) => OffsetChange::of_skip(PartitionNo(reset.partition), progress, Offset(record)),
+            None => OffsetChange::new(PartitionNo(reset.partition), progress, reset.after.map(Offset)),
         };
+        let mut pending = if response.executed { self.unconfirmed(group, routes).await } else { Vec::new() };
+        pending.retain(|partition| destination.changes(*partition));
         Ok(GroupResetReport {
             topic: routes.name.to_string(),
             target,
             creates_group: false,
             partitions: response.partitions.iter().zip(&read).map(change).collect(),
-            pending: if response.executed { self.unconfirmed(group, routes).await } else { Vec::new() },
+            pending,
             plan: (!response.executed).then_some(response.plan),
         })
     }
@@ -280,9 +308,9 @@ impl Admin {
     ) -> Result<(v1::PartitionReset, PartitionProgress), Refusal> {
         let partition = leader.partition;
         let timeout = self.call_timeout();
-        let position = match destination {
-            Destination::Target(target) => target.position_in(partition),
-            Destination::Before(_) => None,
+        let (position, skip) = match destination {
+            Destination::Target(target) => (Some(target.position).filter(|_| target.record.is_none()), target.record),
+            Destination::Before(_) => (None, None),
         };
         // Look the position up first, so that it is not above the high watermark that is read next.
         let found = match position {
@@ -303,6 +331,11 @@ impl Admin {
                 ..PartitionProgress::default()
             };
         }
+        if let Some(record) = skip.filter(|record| progress.offset.is_some() && !progress.unacked().contains(*record)) {
+            let what = format!("the group does not wait for a record at {record}");
+            let subject = format!("group {group}, {partition}");
+            return Err(Refusal::new(Reason::InvalidArgument, what, subject, "see `quorate trace`"));
+        }
         let after = match (destination, position) {
             (Destination::Before(reset), _) => reset
                 .partitions
@@ -322,6 +355,7 @@ impl Admin {
             after: after.map(Offset::get),
             low_watermark: low_watermark.get(),
             high_watermark: high_watermark.get(),
+            skip: skip.map(Offset::get),
         };
         Ok((reset, progress))
     }
@@ -346,7 +380,7 @@ fn latest_reset<'a>(
     name: Option<&str>,
 ) -> Option<(&'a v1::GroupTopic, &'a v1::GroupReset)> {
     let topics = group.topics.iter().filter(|topic| name.is_none_or(|name| name == topic.topic));
-    topics.filter_map(|topic| Some((topic, topic.last_reset.as_ref()?))).max_by_key(|(topic, _)| topic.reset_epoch)
+    topics.filter_map(|topic| Some((topic, topic.last_reset.as_ref()?))).max_by_key(|(_, reset)| reset.at_us)
 }
 
 /// Explains a failed read, which has changed nothing.
@@ -379,16 +413,16 @@ mod tests {
     }
 
     #[test]
-    fn the_effect_counts_acknowledgements_above_the_offset() {
+    fn only_a_move_forwards_keeps_the_acknowledgements_above_the_offset() {
         let effects = [10, 50, 65, 100].map(|after| redelivered_and_skipped(&progress(50), after));
-        assert_eq!(effects, [(50, 0), (10, 0), (5, 10), (0, 40)]);
+        assert_eq!(effects, [(50, 0), (10, 0), (0, 10), (0, 40)]);
     }
 
     #[test]
     fn the_effect_counts_neither_requeued_nor_deleted_records_as_skipped() {
         let requeued = PartitionProgress { requeued: vec![Offset(3), Offset(20), Offset(61)], ..progress(50) };
         assert_eq!(redelivered_and_skipped(&requeued, 50), (9, 0));
-        assert_eq!(redelivered_and_skipped(&progress(2), 15), (10, 5));
+        assert_eq!(redelivered_and_skipped(&progress(2), 15), (0, 5));
     }
 
     #[test]
@@ -399,10 +433,9 @@ mod tests {
 
     #[test]
     fn an_undo_defaults_to_the_topic_that_was_reset_last() {
-        let topic = |name: &str, reset_epoch, was_reset: bool| v1::GroupTopic {
+        let topic = |name: &str, at_us, was_reset: bool| v1::GroupTopic {
             topic: name.to_owned(),
-            reset_epoch,
-            last_reset: was_reset.then(v1::GroupReset::default),
+            last_reset: was_reset.then(|| v1::GroupReset { at_us, ..Default::default() }),
             ..Default::default()
         };
         let topics = vec![topic("a", 3, true), topic("b", 7, true), topic("c", 5, true), topic("d", 9, false)];

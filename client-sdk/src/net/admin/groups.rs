@@ -16,6 +16,7 @@ use quorate_proto::v1::groups_client::GroupsClient;
 use super::group_description::{GroupDescription, GroupSummary, Retry};
 use super::handle::Admin;
 use crate::core::routes::TopicRoutes;
+use crate::net::context::full_name;
 use crate::net::leader_client::{CallError, LeaderClient};
 use crate::net::observer_client::{new_operation_id, rpc};
 use crate::net::wire::{from_wire, FromWire};
@@ -38,12 +39,19 @@ pub struct GroupStatus {
 }
 
 impl GroupStatus {
-    /// Returns the number of unacknowledged records in all partitions.
+    /// Returns the number of unacknowledged records in all partitions that can still be read.
     ///
     /// # Errors
-    /// The failure of the first partition that did not respond.
+    /// The failure of the first partition that did not respond; `NO_OFFSET` if the lag in a partition is unknown.
     pub fn lag(&self) -> Result<u64, Refusal> {
-        self.partitions.iter().map(|partition| Ok(partition.progress.as_ref().map_err(Refusal::clone)?.lag)).sum()
+        let lag = |GroupPartition { topic, partition, progress }: &GroupPartition| {
+            progress.as_ref().map_err(Refusal::clone)?.lag.ok_or_else(|| {
+                let what = "the lag is unknown, because the group has no offset";
+                let subject = format!("group {}, {topic}/{}", self.description.name, partition.get());
+                Refusal::new(Reason::NoOffset, what, subject, "wait for a commit, or run `quorate group reset`")
+            })
+        };
+        self.partitions.iter().map(lag).sum()
     }
 }
 
@@ -75,8 +83,11 @@ pub struct PartitionProgress {
     pub high_watermark: Offset,
     /// The offsets that the partition has skipped. They have no records.
     pub gaps: OffsetSet,
-    /// The number of unacknowledged records. Without an offset, all retained records count.
-    pub lag: u64,
+    /// The number of unacknowledged records that can still be read. `None` if it is unknown, because the partition has
+    /// records and the group has no offset.
+    pub lag: Option<u64>,
+    /// The number of unacknowledged records that retention has deleted.
+    pub deleted_unread: u64,
     /// The age of the oldest unacknowledged record that is retained. `None` if there is none, or it could not be read.
     pub lag_age: Option<Duration>,
     /// The name of the member whose claim is active.
@@ -128,6 +139,7 @@ impl FromWire<v1::DescribeOffsetsResponse> for PartitionProgress {
             high_watermark: Offset(response.high_watermark),
             gaps,
             lag: response.lag,
+            deleted_unread: response.deleted_unread,
             lag_age: (response.oldest_unacked_us != 0).then(|| as_of.since(LogTime(response.oldest_unacked_us))),
             owner: Some(response.member).filter(|member| !member.is_empty()),
             epoch: GroupEpoch(response.epoch),
@@ -166,7 +178,7 @@ impl Admin {
     /// Returns the number of records that a group has not acknowledged, in all its topics.
     ///
     /// # Errors
-    /// As [`Self::describe_group`]; the failure of a partition that did not respond.
+    /// As [`Self::describe_group`] and [`GroupStatus::lag`].
     pub async fn group_lag(&self, group: &str) -> Result<u64, Refusal> {
         self.describe_group(group).await?.lag()
     }
@@ -178,9 +190,27 @@ impl Admin {
     /// As [`Self::describe_group`]; `GROUP_ACTIVE` while the group has members.
     pub async fn delete_group(&self, group: &str) -> Result<GroupStatus, Refusal> {
         let before = self.describe_group(group).await?;
-        let request = v1::DeleteGroupRequest { group: group.to_owned(), operation_id: new_operation_id() };
-        self.observers().call(request, rpc!(GroupsClient::delete_group)).await?;
-        Ok(before)
+        self.send_deletion(group, String::new()).await.map(|()| before)
+    }
+
+    /// Removes a group and its offsets from one topic, and leaves its other topics alone. Returns the group as it was
+    /// in that topic just before.
+    ///
+    /// # Errors
+    /// As [`Self::describe_group`]; `UNKNOWN_TOPIC`; `INVALID_ARGUMENT` if the group does not use the topic;
+    /// `GROUP_ACTIVE` while members consume it.
+    pub async fn delete_group_topic(&self, group: &str, topic: &str) -> Result<GroupStatus, Refusal> {
+        let topic = full_name(topic)?;
+        let mut description = self.group_description(&group.parse()?).await?;
+        description.topics.retain(|used| used.topic == topic);
+        let before = self.with_progress(vec![description]).await?.remove(0);
+        self.send_deletion(group, topic).await.map(|()| before)
+    }
+
+    async fn send_deletion(&self, group: &str, topic: String) -> Result<(), Refusal> {
+        let operation_id = new_operation_id();
+        let request = v1::DeleteGroupRequest { group: group.to_owned(), operation_id, topic, partitions: Vec::new() };
+        self.observers().call(request, rpc!(GroupsClient::delete_group)).await.map(drop)
     }
 
     pub(super) async fn group_description(&self, group: &GroupName) -> Result<v1::GroupDescription, Refusal> {
@@ -202,7 +232,7 @@ impl Admin {
         for (index, group) in groups.iter().enumerate() {
             for topic in &group.topics {
                 let id = TopicId::from_slice(&topic.topic_id).unwrap_or_default();
-                let subscription = Subscription { index, group: &group.name, reset_epoch: topic.reset_epoch };
+                let subscription = Subscription { index, group: &group.name, topic };
                 topics.entry((&topic.topic, id)).or_default().push(subscription);
             }
         }
@@ -235,10 +265,11 @@ impl Admin {
         let timeout = self.call_timeout().min(PARTITION_TIMEOUT);
         let mut outage: Option<Refusal> = None;
         let mut read = Vec::new();
-        for Subscription { index, group, reset_epoch } in subscriptions {
+        for Subscription { index, group, topic: used } in subscriptions {
+            let reset_epoch = used.reset_epoch(leader.partition.get());
             let progress = match &outage {
                 Some(refusal) => Err(refusal.clone()),
-                None => read_progress(&mut leader, group, *reset_epoch, timeout).await,
+                None => read_progress(&mut leader, group, reset_epoch, timeout).await,
             };
             // BUSY can concern one group alone, whose reset is not applied yet.
             outage = progress.as_ref().err().filter(|refusal| refusal.reason != Reason::Busy).cloned();
@@ -281,7 +312,7 @@ struct Subscription<'a> {
     /// The group's position among those that are described.
     index: usize,
     group: &'a str,
-    reset_epoch: u64,
+    topic: &'a v1::GroupTopic,
 }
 
 /// Reads a group's progress, once the partition has applied the reset with this epoch.
@@ -291,6 +322,15 @@ pub(super) async fn read_progress(
     reset_epoch: u64,
     timeout: Duration,
 ) -> Result<PartitionProgress, Refusal> {
+    describe_offsets(leader, group, reset_epoch, timeout).await.map(from_wire)
+}
+
+pub(super) async fn describe_offsets(
+    leader: &mut LeaderClient,
+    group: &str,
+    reset_epoch: u64,
+    timeout: Duration,
+) -> Result<v1::DescribeOffsetsResponse, Refusal> {
     let cluster_id = leader.cluster_id();
     let response = leader.call_on(timeout, |channel, partition| {
         let request = v1::DescribeOffsetsRequest {
@@ -301,7 +341,7 @@ pub(super) async fn read_progress(
         };
         async move { offsets(channel).describe_offsets(request).await }
     });
-    response.await.map(from_wire).map_err(CallError::refusal)
+    response.await.map_err(CallError::refusal)
 }
 
 /// Runs at most [`CONCURRENCY`] calls at a time, and returns their results in order. A slow call holds only its own slot.

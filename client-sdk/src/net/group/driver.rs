@@ -62,7 +62,7 @@ impl Driver {
         let (joined, has_joined) = oneshot::channel();
         let driver = Self {
             telemetry: Telemetry::new(group.as_str(), &topic.name),
-            requests: Arc::new(Requests::new(context, topic, shared.outages.clone(), group.dead_letter_topic())),
+            requests: Arc::new(Requests::new(context, topic, shared.outages.clone(), group.clone())),
             shared: Arc::clone(&shared),
             running: JoinSet::new(),
             cancellable: BTreeMap::new(),

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_proto::groups::GroupName;
 use quorate_proto::ids::{Offset, PartitionNo};
 use quorate_proto::refusal::{Reason, Refusal};
 use tokio::sync::Mutex;
 
 use crate::core::config::OnGap;
 use crate::core::group::{Request, Response};
+use crate::core::leader_tracker::RetryClass;
 use crate::core::record::Record;
 use crate::core::routes::TopicRoutes;
 use crate::net::admin::{Admin, TopicSpec};
@@ -21,6 +23,8 @@ use crate::net::transport::channels::{offsets, Channels};
 
 /// The core cancels the requests that it no longer needs.
 const NO_TIMEOUT: Duration = Duration::MAX;
+/// The delay before a dead letter that could not be read is requested again.
+const COPY_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) struct Requests {
     context: Arc<ClientContext>,
@@ -29,6 +33,7 @@ pub(super) struct Requests {
     /// do not queue behind fetch responses.
     pub channels: Arc<Channels>,
     outages: Outages,
+    group: GroupName,
     dead_letter_topic: String,
     dead_letter_producer: Mutex<Option<Arc<Producer>>>,
 }
@@ -43,9 +48,17 @@ impl Drop for Fetching<'_> {
 }
 
 impl Requests {
-    pub fn new(context: Arc<ClientContext>, topic: Arc<TopicRoutes>, outages: Outages, dead_letters: String) -> Self {
+    pub fn new(context: Arc<ClientContext>, topic: Arc<TopicRoutes>, outages: Outages, group: GroupName) -> Self {
         let (channels, dead_letter_producer) = (context.channels.separate(), Mutex::default());
-        Self { context, topic, channels, outages, dead_letter_topic: dead_letters, dead_letter_producer }
+        Self {
+            context,
+            topic,
+            channels,
+            outages,
+            dead_letter_topic: group.dead_letter_topic(),
+            group,
+            dead_letter_producer,
+        }
     }
 
     pub async fn execute(&self, partition: PartitionNo, request: Request) -> Result<Response, Refusal> {
@@ -67,6 +80,7 @@ impl Requests {
             }
             Request::ListOffset(at) => leader.list_offset(at, NO_TIMEOUT).await.map(Response::ListOffset),
             Request::Fetch { offset, max_bytes } => self.fetch(leader, offset, max_bytes).await,
+            Request::RequeuedCopy(offset) => self.requeued_copy(leader, offset).await,
             Request::DeadLetter { id, letter } => {
                 self.publish(letter.to_record(self.topic.origin_id, id)).await.map(|()| Response::DeadLetter)
             }
@@ -85,6 +99,18 @@ impl Requests {
                     next_offset: offsets.end,
                     high_watermark: ends.high_watermark(),
                 });
+            }
+        }
+    }
+
+    async fn requeued_copy(&self, mut leader: LeaderClient, offset: Offset) -> Result<Response, Refusal> {
+        let admin = Admin::new(Arc::clone(&self.context));
+        loop {
+            match admin.requeued_copy(&mut leader, &self.group, offset).await {
+                Ok(record) => return Ok(Response::RequeuedCopy(record.map(Box::new))),
+                Err(gone) if gone.reason == Reason::OffsetOutOfRange => return Ok(Response::RequeuedCopy(None)),
+                Err(refusal) if RetryClass::of(&refusal) == RetryClass::Permanent => return Err(refusal),
+                Err(_) => tokio::time::sleep(COPY_RETRY_DELAY).await,
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The commands that change a consumer group.
 
-use quorate_proto::groups::GroupName;
+use quorate_proto::groups::{GrantKey, GroupName};
 use quorate_proto::ids::{GroupEpoch, MemberId, PartitionNo, TopicId};
 use quorate_proto::v1;
 
@@ -20,17 +20,33 @@ pub struct GroupCommand {
 pub enum GroupChange {
     /// Changes the members, and rebalances the group (protocol G5, G6).
     Members(MemberUpdate),
-    /// Sets the group's offsets in all partitions of a topic (protocol G3).
+    /// Sets the group's offsets in some or all partitions of a topic (protocol G3).
     Reset {
         /// The topic.
         topic: TopicId,
-        /// The group's epoch when the reset was planned. The command is refused if it has changed.
+        /// The subscription's epoch when the reset was planned. The command is refused if it has changed.
         planned_at: GroupEpoch,
         /// The offsets, and the caller.
         reset: v1::GroupReset,
     },
+    /// Notes offsets that a Kafka client has already moved as the latest reset, so that it can be undone (protocol G7).
+    Moved {
+        /// The topic.
+        topic: TopicId,
+        /// The epoch of the coordinator's grants. A later reset remains the latest.
+        granted_at: GroupEpoch,
+        /// The offsets, and the client.
+        reset: v1::GroupReset,
+    },
     /// Deletes the group and its offsets (protocol G3).
     Delete,
+    /// Deletes the group's offsets in one topic (protocol G3).
+    DeleteOffsets {
+        /// The topic.
+        topic: TopicId,
+        /// The partitions, in ascending order. If these are none or all, the group leaves the topic.
+        partitions: Vec<PartitionNo>,
+    },
 }
 
 /// A batch of changes to a group's members. Items that no longer apply are skipped.
@@ -42,6 +58,8 @@ pub struct MemberUpdate {
     pub remove: Vec<MemberId>,
     /// Grants that were released or lost, or whose revoke timeout has passed. Their partitions are granted again.
     pub end: Vec<(PartitionNo, Ownership)>,
+    /// Becomes the key of all grants, unless the directory has one.
+    pub grant_key: GrantKey,
 }
 
 impl MemberUpdate {

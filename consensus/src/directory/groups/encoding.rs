@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::groups::GroupName;
+use quorate_proto::groups::{GrantKey, GroupDirective, GroupName};
 use quorate_proto::ids::{GroupEpoch, MemberId, NodeId, PartitionNo, TopicId};
 use quorate_proto::internal as wire;
 use quorate_proto::internal::group_command::Kind;
 use quorate_proto::time::LogTime;
+use quorate_proto::v1;
 
 use super::tombstones::{Tombstone, Tombstones};
 use super::{ConsumerGroup, ConsumerGroups, GroupChange, GroupCommand, Member, MemberUpdate, Ownership, Subscription};
@@ -24,13 +25,15 @@ impl GroupCommand {
                 join: update.join.iter().map(|(id, member)| member_to_wire(*id, member)).collect(),
                 remove: update.remove.iter().map(|id| id_to_wire(id.to_bytes())).collect(),
                 end: update.end.iter().copied().map(ownership_to_wire).collect(),
+                grant_key: update.grant_key.0,
             }),
-            GroupChange::Reset { topic, planned_at, reset } => Kind::Reset(wire::ResetGroup {
+            GroupChange::Reset { topic, planned_at, reset } => Kind::Reset(reset_to_wire(*topic, *planned_at, reset)),
+            GroupChange::Moved { topic, granted_at, reset } => Kind::Moved(reset_to_wire(*topic, *granted_at, reset)),
+            GroupChange::Delete => Kind::Delete(wire::DeleteGroup::default()),
+            GroupChange::DeleteOffsets { topic, partitions } => Kind::Delete(wire::DeleteGroup {
                 topic_id: id_to_wire(topic.to_bytes()),
-                group_epoch: planned_at.get(),
-                reset: Some(reset.clone()),
+                partitions: partitions.iter().map(|partition| partition.get()).collect(),
             }),
-            GroupChange::Delete => Kind::Delete(wire::DeleteGroup {}),
         };
         wire::GroupCommand { group: self.group.to_string(), kind: Some(kind) }
     }
@@ -41,13 +44,23 @@ impl GroupCommand {
                 join: raw.join.into_iter().map(member_from_wire).collect::<Decoded<_>>()?,
                 remove: raw.remove.iter().map(member_id).collect::<Decoded<_>>()?,
                 end: raw.end.iter().map(ownership_from_wire).collect::<Decoded<_>>()?,
+                grant_key: GrantKey(raw.grant_key),
             }),
             Kind::Reset(raw) => GroupChange::Reset {
                 topic: topic_id(&raw.topic_id)?,
                 planned_at: GroupEpoch(raw.group_epoch),
                 reset: required_field(raw.reset, "ResetGroup", "reset")?,
             },
-            Kind::Delete(_) => GroupChange::Delete,
+            Kind::Moved(raw) => GroupChange::Moved {
+                topic: topic_id(&raw.topic_id)?,
+                granted_at: GroupEpoch(raw.group_epoch),
+                reset: required_field(raw.reset, "ResetGroup", "reset")?,
+            },
+            Kind::Delete(raw) if raw.topic_id.is_empty() => GroupChange::Delete,
+            Kind::Delete(raw) => GroupChange::DeleteOffsets {
+                topic: topic_id(&raw.topic_id)?,
+                partitions: raw.partitions.into_iter().map(PartitionNo).collect(),
+            },
         };
         Ok(Self { group: group_name(&raw.group)?, change })
     }
@@ -73,6 +86,7 @@ impl ConsumerGroups {
             groups: self.groups.iter().map(group).collect(),
             tombstones: self.tombstones.iter().map(tombstone).collect(),
             evicted_epoch: self.tombstones.evicted_epoch().get(),
+            grant_key: self.grant_key.0,
         }
     }
 
@@ -91,44 +105,48 @@ impl ConsumerGroups {
             last_epoch: GroupEpoch(raw.last_epoch),
             groups: raw.groups.into_iter().map(group_from_wire).collect::<Decoded<_>>()?,
             tombstones: Tombstones::restore(tombstones, GroupEpoch(raw.evicted_epoch)),
+            grant_key: GrantKey(raw.grant_key),
         })
     }
 }
 
+fn reset_to_wire(topic: TopicId, epoch: GroupEpoch, reset: &v1::GroupReset) -> wire::ResetGroup {
+    wire::ResetGroup { topic_id: id_to_wire(topic.to_bytes()), group_epoch: epoch.get(), reset: Some(reset.clone()) }
+}
+
 fn group_from_wire(raw: wire::ConsumerGroupRecord) -> Decoded<(GroupName, ConsumerGroup)> {
+    let name = group_name(&raw.name)?;
     let group = ConsumerGroup {
         epoch: GroupEpoch(raw.epoch),
         members: raw.members.into_iter().map(member_from_wire).collect::<Decoded<_>>()?,
-        topics: raw.topics.into_iter().map(subscription_from_wire).collect::<Decoded<_>>()?,
+        topics: raw.topics.into_iter().map(|used| subscription_from_wire(&name, used)).collect::<Decoded<_>>()?,
     };
     let is_consistent = group.members.values().all(|member| group.topics.contains_key(&member.topic));
-    Ok((group_name(&raw.name)?, required_field(is_consistent.then_some(group), "ConsumerGroupRecord", "topics")?))
+    Ok((name, required_field(is_consistent.then_some(group), "ConsumerGroupRecord", "topics")?))
 }
 
 fn subscription_to_wire(topic: TopicId, subscription: &Subscription) -> wire::SubscriptionRecord {
+    let directive = |directive: &GroupDirective| wire::GroupDirective { group: String::new(), ..directive.into() };
     wire::SubscriptionRecord {
         topic_id: id_to_wire(topic.to_bytes()),
-        partitions: subscription.owners.len() as u32,
+        epoch: subscription.epoch.get(),
         owners: subscription.ownerships().map(ownership_to_wire).collect(),
-        reset_epoch: subscription.reset_epoch.get(),
-        undoes: subscription.undoes.get(),
-        principal: subscription.principal.clone(),
+        directives: subscription.directives.iter().map(directive).collect(),
         last_reset: subscription.last_reset.clone(),
     }
 }
 
-fn subscription_from_wire(raw: wire::SubscriptionRecord) -> Decoded<(TopicId, Subscription)> {
-    let partitions = (raw.partitions <= MAX_PARTITIONS).then_some(raw.partitions as usize);
-    let mut owners = vec![None; required_field(partitions, "SubscriptionRecord", "partitions")?];
+fn subscription_from_wire(group: &GroupName, raw: wire::SubscriptionRecord) -> Decoded<(TopicId, Subscription)> {
+    let partitions = Some(raw.directives.len()).filter(|count| *count <= MAX_PARTITIONS as usize);
+    let mut owners = vec![None; required_field(partitions, "SubscriptionRecord", "directives")?];
     for record in &raw.owners {
         let (partition, ownership) = ownership_from_wire(record)?;
         *required_field(owners.get_mut(partition.get() as usize), "OwnershipRecord", "partition")? = Some(ownership);
     }
     let subscription = Subscription {
         owners,
-        reset_epoch: GroupEpoch(raw.reset_epoch),
-        undoes: GroupEpoch(raw.undoes),
-        principal: raw.principal,
+        epoch: GroupEpoch(raw.epoch),
+        directives: raw.directives.into_iter().map(|raw| GroupDirective::from_wire(group.clone(), raw)).collect(),
         last_reset: raw.last_reset,
     };
     Ok((topic_id(&raw.topic_id)?, subscription))

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_proto::groups::{GroupName, GROUP_MEMBERS_MAX, MEMBERS_MAX};
+use quorate_proto::groups::{GrantKey, GroupName, GROUP_MEMBERS_MAX, MEMBERS_MAX};
 use quorate_proto::ids::{GroupEpoch, MemberId, PartitionNo, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 
@@ -27,9 +27,12 @@ impl ConsumerGroups {
     pub(super) fn update_members(
         &mut self,
         name: &GroupName,
-        MemberUpdate { join, remove, end }: MemberUpdate,
+        MemberUpdate { join, remove, end, grant_key }: MemberUpdate,
         topics: &BTreeMap<TopicId, Topic>,
     ) {
+        if self.grant_key == GrantKey::NONE {
+            self.grant_key = grant_key;
+        }
         // The topics to rebalance, each with the partitions whose grant has ended.
         let mut changed: BTreeMap<TopicId, BTreeSet<PartitionNo>> = BTreeMap::new();
         if let Some(group) = self.groups.get_mut(name) {
@@ -61,6 +64,7 @@ impl ConsumerGroups {
         for (topic, ended) in changed {
             let members = group.members.iter().filter(|(_, member)| member.topic == topic).map(|(id, _)| *id).collect();
             let subscription = group.topics.get_mut(&topic).expect("the topic of a member is subscribed");
+            subscription.epoch = epoch;
             rebalance(subscription, &members, &ended, epoch);
         }
     }

@@ -19,7 +19,7 @@ mod tombstones;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use quorate_proto::groups::{GroupName, GROUPS_MAX, GROUP_PARTITIONS_MAX, TOPIC_GROUPS_MAX};
+use quorate_proto::groups::{GrantKey, GroupDirective, GroupName, GROUPS_MAX, GROUP_PARTITIONS_MAX, TOPIC_GROUPS_MAX};
 use quorate_proto::ids::{GroupEpoch, OperationId, TopicId};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1::AuditRecord;
@@ -28,6 +28,7 @@ use super::outcome::ApplyResult;
 use super::{Applied, Directory, Topic};
 pub use command::{GroupChange, GroupCommand, MemberUpdate};
 pub use model::{ConsumerGroup, Member, Ownership, Subscription};
+pub use resets::check_partitions;
 use tombstones::Tombstones;
 
 /// A rebuild adds this to the epoch counter. It exceeds the number of commands that can have followed a node's copy.
@@ -40,6 +41,7 @@ pub struct ConsumerGroups {
     last_epoch: GroupEpoch,
     groups: BTreeMap<GroupName, ConsumerGroup>,
     tombstones: Tombstones,
+    grant_key: GrantKey,
 }
 
 impl ConsumerGroups {
@@ -62,6 +64,12 @@ impl ConsumerGroups {
         self.get(name).ok_or_else(|| {
             refusal(Reason::UnknownGroup, "there is no such group", name, "check the name (`quorate group list`)")
         })
+    }
+
+    /// The key with which the proofs of grants are computed (protocol G1).
+    #[must_use]
+    pub fn grant_key(&self) -> GrantKey {
+        self.grant_key
     }
 
     fn next_epoch(&mut self) -> GroupEpoch {
@@ -102,8 +110,13 @@ impl ConsumerGroups {
         let group = self.groups.entry(name.clone()).or_default();
         group.topics.entry(topic.id).or_insert_with(|| {
             let (reset_epoch, principal) = self.tombstones.take(name, topic.id);
-            let owners = vec![None; topic.groups.len()];
-            Subscription { owners, reset_epoch, undoes: GroupEpoch::ZERO, principal, last_reset: None }
+            let directive = GroupDirective { reset_epoch, principal, ..GroupDirective::new(name.clone()) };
+            Subscription {
+                owners: vec![None; topic.groups.len()],
+                epoch: reset_epoch,
+                directives: vec![directive; topic.groups.len()],
+                last_reset: None,
+            }
         });
         group
     }
@@ -129,6 +142,7 @@ impl ConsumerGroups {
             group.members.retain(|_, member| member.topic != topic);
             self.last_epoch = self.last_epoch.next();
             group.epoch = self.last_epoch;
+            subscription.epoch = self.last_epoch;
         }
     }
 
@@ -174,10 +188,12 @@ impl Directory {
         let groups = &mut self.consumer_groups;
         call.effect = match change {
             GroupChange::Members(update) => {
-                let subscriptions = |groups: &ConsumerGroups| groups.get(&name).map_or(0, |group| group.topics.len());
-                let before = subscriptions(groups);
+                let assigned = |groups: &ConsumerGroups| {
+                    (groups.get(&name).map_or(0, |group| group.topics.len()), groups.grant_key)
+                };
+                let before = assigned(groups);
                 groups.update_members(&name, update, &self.topics);
-                if subscriptions(groups) != before {
+                if assigned(groups) != before {
                     self.bump_topology();
                 }
                 return Ok(Applied::ConsumerGroupChanged);
@@ -185,7 +201,14 @@ impl Directory {
             GroupChange::Reset { topic, planned_at, reset } => {
                 groups.reset(&name, live_topic(&self.topics, topic, &name)?, planned_at, reset)?
             }
+            GroupChange::Moved { topic, granted_at, reset } => {
+                groups.note_move(&name, topic, granted_at, reset);
+                return Ok(Applied::ConsumerGroupChanged);
+            }
             GroupChange::Delete => groups.delete(&name, &call.principal, &self.topics)?,
+            GroupChange::DeleteOffsets { topic, partitions } => {
+                groups.delete_offsets(&name, live_topic(&self.topics, topic, &name)?, &partitions, &call.principal)?
+            }
         };
         self.bump_topology();
         Ok(Applied::ConsumerGroupChanged)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_proto::groups::GroupDirective;
 use quorate_proto::ids::{GroupEpoch, MemberId, NodeId, PartitionNo, TopicId};
 use quorate_proto::time::LogTime;
 use quorate_proto::v1;
@@ -40,13 +41,11 @@ pub struct Member {
 pub struct Subscription {
     /// The owner of each partition. Either all partitions have one, or the topic has no members.
     pub owners: Vec<Option<Ownership>>,
-    /// The epoch of the latest reset or deletion, or zero.
-    pub reset_epoch: GroupEpoch,
-    /// The `reset_epoch` of the reset that the latest one reversed, or zero.
-    pub undoes: GroupEpoch,
-    /// The caller of the latest reset or deletion.
-    pub principal: String,
-    /// The latest reset, unless the group was deleted since.
+    /// The epoch of the latest change of its members or offsets.
+    pub epoch: GroupEpoch,
+    /// The latest reset or deletion in each partition.
+    pub directives: Vec<GroupDirective>,
+    /// The latest reset, unless offsets were deleted since.
     pub last_reset: Option<v1::GroupReset>,
 }
 
@@ -67,10 +66,11 @@ impl Subscription {
         (0..).map(PartitionNo).zip(&self.owners).filter_map(|(partition, owner)| Some((partition, (*owner)?)))
     }
 
-    /// The grant with which the owner claims the partition.
+    /// The grant with which the owner claims the partition, still without its proof.
     #[must_use]
     pub fn grant(&self, partition: PartitionNo, ownership: Ownership) -> v1::Grant {
-        v1::Grant { partition: partition.get(), epoch: ownership.epoch.get(), reset_epoch: self.reset_epoch.get() }
+        let reset_epoch = self.directives[partition.get() as usize].reset_epoch.get();
+        v1::Grant { partition: partition.get(), epoch: ownership.epoch.get(), reset_epoch, proof: 0 }
     }
 }
 

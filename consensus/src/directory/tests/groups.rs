@@ -51,8 +51,9 @@ impl Fixture {
     fn reset(&mut self, group: usize, topic: TopicId) -> Result<Applied, Reason> {
         let (offset, count) = (u64::MAX, self.0.topic(topic).unwrap().groups.len() as u32);
         let (before, after) = (Some(offset), Some(offset));
-        let partition =
-            |partition| PartitionReset { partition, before, after, low_watermark: offset, high_watermark: offset };
+        let largest =
+            PartitionReset { partition: 0, before, after, low_watermark: offset, high_watermark: offset, skip: after };
+        let partition = |partition| PartitionReset { partition, ..largest };
         let reset = GroupReset {
             target: "t".repeat(100),
             undo: false,
@@ -60,7 +61,7 @@ impl Fixture {
             principal: "p".repeat(PRINCIPAL_MAX),
             at_us: i64::MAX,
         };
-        let planned_at = self.0.consumer_groups().epoch_of(&name(group));
+        let planned_at = self.0.consumer_groups().epoch_of(&name(group), topic);
         self.change_group(group, GroupChange::Reset { topic, planned_at, reset })
     }
 
@@ -75,6 +76,32 @@ impl Fixture {
     fn directives(&self) -> Vec<GroupDirective> {
         self.0.assignments_for(NodeId(1)).replicas.into_iter().flat_map(|replica| replica.consumer_groups).collect()
     }
+}
+
+#[test]
+fn members_of_another_topic_do_not_block_a_reset_or_a_removal_and_are_not_touched() {
+    let (mut fixture, topics) = Fixture::with_topics(2, 3);
+    let remove = |topic, partitions: &[u32]| GroupChange::DeleteOffsets {
+        topic,
+        partitions: partitions.iter().copied().map(PartitionNo).collect(),
+    };
+    fixture.join(0, topics[0], 1..2);
+    let consumed = fixture.group(0).topics[&topics[0]].clone();
+    assert_eq!(fixture.change_group(0, remove(topics[1], &[])), Err(Reason::InvalidArgument));
+    fixture.reset(0, topics[1]).unwrap();
+    assert_eq!(fixture.reset(0, topics[0]), Err(Reason::GroupActive));
+    assert_eq!(fixture.change_group(0, remove(topics[0], &[])), Err(Reason::GroupActive));
+    for bad in [&[3][..], &[1, 1], &[2, 0]] {
+        assert_eq!(fixture.change_group(0, remove(topics[1], bad)), Err(Reason::InvalidArgument));
+    }
+    fixture.change_group(0, remove(topics[1], &[1])).unwrap();
+    let has_offset: Vec<_> =
+        fixture.group(0).topics[&topics[1]].directives.iter().map(|d| d.offset.is_some()).collect();
+    assert_eq!(has_offset, [true, false, true]);
+    assert_eq!(Directory::decode(&fixture.0.encode()).unwrap(), fixture.0);
+    fixture.change_group(0, remove(topics[1], &[])).unwrap();
+    assert_eq!(fixture.group(0).topics, [(topics[0], consumed)].into());
+    assert_eq!(fixture.directives().iter().filter(|directive| directive.deleted).count(), 3);
 }
 
 #[test]
@@ -113,7 +140,7 @@ fn a_group_whose_tombstone_was_evicted_still_starts_after_its_deletion() {
     for group in 0..=TOPIC_GROUPS_MAX {
         fixture.reset(group, topics[0]).unwrap();
         fixture.delete_group(group);
-        deleted_at.push(fixture.0.consumer_groups().epoch_of(&name(group)));
+        deleted_at.push(fixture.0.consumer_groups().epoch_of(&name(group), topics[0]));
     }
     assert!(fixture.directives().into_iter().map(|directive| directive.group).eq((1..=TOPIC_GROUPS_MAX).map(name)));
     assert_eq!(Directory::decode(&fixture.0.encode()).unwrap(), fixture.0);

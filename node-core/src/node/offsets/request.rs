@@ -41,7 +41,7 @@ impl OffsetsCall {
             Self::Claim(_) | Self::Requeue(_) | Self::Discard(_) => false,
             Self::Commit(commit) => {
                 let has_records = !(commit.delivered.is_empty() && commit.nacks.is_empty() && commit.acks.is_empty());
-                let has_settings = commit.seek.is_some() || commit.metadata.is_some();
+                let has_settings = commit.seek.is_some() || commit.kafka.is_some() || commit.metadata.is_some();
                 !has_records && !has_settings && commit.requeued_acks.is_empty() && !commit.release
             }
             Self::Describe(_) | Self::Trace(_) => true,

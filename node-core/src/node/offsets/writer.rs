@@ -8,7 +8,7 @@ use quorate_proto::entry::EntryBuilder;
 use quorate_proto::groups::{truncate, GroupName, GROUP_NAME_MAX};
 use quorate_proto::ids::{GroupEpoch, NodeId, Term, Ticket};
 use quorate_proto::internal::offsets_operation::Kind;
-use quorate_proto::internal::{OffsetsEntry, OffsetsOperation};
+use quorate_proto::internal::{GroupDirective, OffsetsEntry, OffsetsOperation};
 use quorate_proto::limits::ENTRY_TARGET_BYTES;
 use quorate_proto::refusal::Refusal;
 
@@ -101,7 +101,7 @@ impl OffsetsWriter {
                 return Ok(None);
             }
             OffsetsCall::Commit(commit) => validate::commit(commit)?,
-            OffsetsCall::Claim(claim) => validate::claim(claim, &local.assignment().consumer_groups)?,
+            OffsetsCall::Claim(claim) => validate::claim(claim, local.assignment())?,
             OffsetsCall::Discard(discard) => validate::discard(discard)?,
             OffsetsCall::Requeue(requeue) => validate::requeue(requeue)?,
         };
@@ -145,7 +145,7 @@ impl OffsetsWriter {
         };
         self.queued_bytes -= bytes;
         self.proposed_rewind = entry.operations.iter().any(|operation| match &operation.kind {
-            Some(Kind::Commit(commit)) => commit.seek.is_some(),
+            Some(Kind::Commit(commit)) => commit.seek.is_some() || commit.kafka.is_some(),
             kind => matches!(kind, Some(Kind::Requeue(_))),
         });
         let mut waiters: Vec<_> = self.queued.drain(..count).map(|(waiter, _)| waiter).collect();
@@ -199,8 +199,8 @@ fn pending_directives(local: &LocalReplica) -> Vec<OffsetsOperation> {
     let history_bytes =
         Some(assignment.retention.trace_history_bytes()).filter(|bytes| *bytes != store.history_limit());
     let directives = assignment.consumer_groups.iter().filter(|directive| store.is_pending(directive));
-    let kinds =
-        history_bytes.map(Kind::HistoryBytes).into_iter().chain(directives.map(|one| Kind::Directive(one.into())));
+    let directives = directives.map(|one| Kind::Directive(GroupDirective { grant_key: 0, ..one.into() }));
+    let kinds = history_bytes.map(Kind::HistoryBytes).into_iter().chain(directives);
     kinds.map(|kind| OffsetsOperation { kind: Some(kind), principal: String::new() }).collect()
 }
 

@@ -1,7 +1,7 @@
 //! The offsets of consumer groups in a replicated partition (protocol G1 to G3).
 
 use quorate_proto::control::{Assignment, Assignments, Retention, SessionDown};
-use quorate_proto::groups::GroupDirective;
+use quorate_proto::groups::{GrantKey, GroupDirective};
 use quorate_proto::ids::{GroupEpoch, Offset, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::v1;
@@ -13,11 +13,13 @@ use crate::node::{NodeEvent, OffsetsCall, OffsetsRequest, OffsetsResponse};
 const NAME: &str = "settlement";
 
 fn registered() -> GroupDirective {
-    GroupDirective::new(NAME.parse().unwrap())
+    GroupDirective { grant_key: GrantKey(7), ..GroupDirective::new(NAME.parse().unwrap()) }
 }
 
 fn claim(epoch: u64, reset_epoch: u64) -> OffsetsCall {
-    let grant = Some(v1::Grant { partition: 0, epoch, reset_epoch });
+    let grant = v1::Grant { partition: 0, epoch, reset_epoch, proof: 0 };
+    let GroupDirective { grant_key, group, .. } = registered();
+    let grant = Some(v1::Grant { proof: grant_key.proof(&group, assignment(1).topic_id, &grant), ..grant });
     OffsetsCall::Claim(v1::ClaimRequest { group: NAME.into(), grant, member: "a".into(), ..Default::default() })
 }
 
@@ -135,7 +137,9 @@ fn invalid_requests_are_refused_without_an_entry() {
     let mut cluster = Cluster::with_claim();
     let last_index = cluster.report(1).last_index;
     let OffsetsCall::Claim(valid) = claim(6, 0) else { unreachable!() };
+    let forged = valid.grant.map(|grant| v1::Grant { epoch: u64::MAX, ..grant });
     let claims = [
+        (v1::ClaimRequest { grant: forged, ..valid.clone() }, Reason::StaleMember),
         (v1::ClaimRequest { group: "a b".into(), ..valid.clone() }, Reason::InvalidArgument),
         (v1::ClaimRequest { member: String::new(), ..valid.clone() }, Reason::InvalidArgument),
         (v1::ClaimRequest { grant: None, ..valid.clone() }, Reason::InvalidArgument),

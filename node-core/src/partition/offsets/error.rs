@@ -25,6 +25,15 @@ pub enum OffsetsError {
     /// The claim was released or never made, or the group was deleted.
     #[error("the member has no active claim on the partition")]
     NotClaimed,
+    /// The grant's proof is wrong (protocol G1).
+    #[error("the observers have not issued this grant")]
+    NotGranted,
+    /// A later commit of the claim has been applied.
+    #[error("the claim has had a commit with a higher sequence number")]
+    Superseded,
+    /// A Kafka client outside the group would reverse a move that it has not seen (protocol G7).
+    #[error("the committed offset was moved to {0} after the client had read it")]
+    MovedMeanwhile(Offset),
     /// The group, or its latest reset, has not reached the partition yet (protocol G3).
     #[error("the partition does not know of the group or of its latest reset yet")]
     NotYetKnown,
@@ -56,9 +65,10 @@ impl OffsetsError {
     #[must_use]
     pub fn refusal(self, subject: String) -> Refusal {
         let (reason, action) = match self {
-            Self::Fenced { .. } | Self::NotClaimed => {
+            Self::Fenced { .. } | Self::NotClaimed | Self::NotGranted | Self::Superseded => {
                 (Reason::StaleMember, "stop reading the partition; its next owner gets the unacknowledged records")
             }
+            Self::MovedMeanwhile(_) => (Reason::PlanStale, "read the committed offset again, and continue from it"),
             Self::NotYetKnown | Self::DeadLetterPending => (Reason::Busy, "retry after the given delay"),
             Self::NoOffset => (Reason::NoOffset, "choose a start position, or run `quorate group reset`"),
             Self::OutOfRange(..) => (Reason::OffsetOutOfRange, "use an offset within the log"),

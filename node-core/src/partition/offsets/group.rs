@@ -48,8 +48,15 @@ impl GroupState {
     }
 
     /// Whether the commit has been applied before. It may have been the one that released the claim.
-    pub(super) fn is_duplicate(&self, commit: &CommitRequest) -> bool {
-        GroupEpoch(commit.epoch) == self.epoch && (1..=self.sequence).contains(&commit.sequence)
+    ///
+    /// An older commit is refused. Its sender has moved on, unless another client has used the claim. The owner must
+    /// then not be told that its commits succeed.
+    pub(super) fn is_duplicate(&self, commit: &CommitRequest) -> Result<bool, OffsetsError> {
+        let is_numbered = GroupEpoch(commit.epoch) == self.epoch && commit.sequence > 0;
+        if is_numbered && commit.sequence < self.sequence {
+            return Err(OffsetsError::Superseded);
+        }
+        Ok(is_numbered && commit.sequence == self.sequence)
     }
 
     /// Adopts the `progress` that results from `commit`.
@@ -57,27 +64,40 @@ impl GroupState {
         if progress.first_unacked() != self.progress.first_unacked() {
             self.unclean_takeovers = 0;
         }
-        self.progress = progress;
+        let replaced = std::mem::replace(&mut self.progress, progress);
+        if commit.kafka.as_ref().is_some_and(|kafka| kafka.is_undoable) && replaced.offset() != self.progress.offset() {
+            self.before_reset = replaced;
+        }
         self.sequence = self.sequence.max(commit.sequence);
         if commit.release {
             self.owner = None;
         }
     }
 
-    /// See [`Progress::requeue`].
-    pub(super) fn requeue(&mut self, offset: Offset) -> Result<bool, OffsetsError> {
-        self.progress.requeue(offset)
+    /// See [`Progress::requeue_with_copy`].
+    pub(super) fn requeue(&mut self, offset: Offset, copy: Option<Offset>, low: Offset) -> Result<bool, OffsetsError> {
+        self.progress.requeue_with_copy(offset, copy, low)
     }
 
     /// Applies a reset, which also fences every claim so far.
     pub(super) fn reset(&mut self, directive: &GroupDirective) {
         let replaced = std::mem::take(&mut self.progress);
-        // The reset that is being undone may not have reached this partition. Then there is nothing to restore.
-        let restored = (directive.undoes.non_zero())
-            .map(|undone| if undone == self.reset_epoch { &self.before_reset } else { &replaced })
-            .filter(|progress| progress.offset() == directive.offset);
-        let mut progress = restored.cloned().unwrap_or_else(|| Progress::at(directive.offset));
+        let follows = directive.previous_epoch == self.reset_epoch;
+        let is_forward = replaced.offset().is_some_and(|offset| Some(offset) < directive.offset);
+        let kept = if directive.undo {
+            // The reset that is being undone may not have reached this partition. Then there is nothing to restore.
+            Some(if follows { &self.before_reset } else { &replaced }).filter(|old| old.offset() == directive.offset)
+        } else {
+            // A directive that this partition has missed may have asked for the acknowledged records again.
+            let only_skips = follows && (is_forward || directive.skip.is_some());
+            (only_skips && Rule::SkipKeepsAcks.is_enforced()).then_some(&replaced)
+        };
+        let mut progress = kept.cloned().unwrap_or_else(|| Progress::at(directive.offset));
         progress.inherit_requeued(&replaced);
+        match directive.skip {
+            Some(record) => progress.skip_record(record),
+            None => progress.skip_to(directive.offset),
+        }
         *self = Self {
             progress,
             // Grants after the reset wait for it, so a higher epoch here was not issued by the directory.

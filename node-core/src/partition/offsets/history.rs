@@ -44,7 +44,7 @@ impl Event {
     }
 
     fn is_mergeable(&self) -> bool {
-        matches!(self.kind, TraceEventKind::Delivered | TraceEventKind::Acked)
+        matches!(self.kind, TraceEventKind::Delivered | TraceEventKind::Acked | TraceEventKind::Committed)
     }
 }
 

@@ -63,10 +63,13 @@ pub enum OffsetsOutcome {
 /// How far a group is behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lag {
-    /// The number of unacknowledged records.
-    pub records: u64,
+    /// The number of unacknowledged records that can still be read. `None` if there are records, and the group has no
+    /// offset: a Kafka consumer that starts at the end commits nothing until a record arrives.
+    pub records: Option<u64>,
     /// The oldest unacknowledged record that retention has not deleted.
     pub oldest: Option<Offset>,
+    /// The number of unacknowledged records that retention has deleted.
+    pub deleted_unread: u64,
 }
 
 /// The state of all consumer groups in one partition. Only log entries change it.
@@ -126,13 +129,17 @@ impl OffsetStore {
         let used: usize = self.groups.values().map(GroupState::estimated_bytes).sum();
         let new_cursor = is_cursor.then(GroupState::default);
         let group = self.groups.get(&name).or(new_cursor.as_ref()).ok_or(OffsetsError::NotClaimed)?;
-        if group.is_duplicate(commit) {
+        if group.is_duplicate(commit)? {
             return Ok(group.progress().commit_response(log));
         }
         if !is_cursor {
             group.check_owner(GroupEpoch(commit.epoch))?;
         }
-        let actor = if is_cursor { principal } else { group.member() }.to_owned();
+        let actor = match &commit.kafka {
+            Some(kafka) => kafka.client.clone(),
+            None if is_cursor => principal.to_owned(),
+            None => group.member().to_owned(),
+        };
         // Work on a copy, so that a refusal changes nothing. It is small unless records are stuck.
         let mut progress = group.progress().clone();
         if is_cursor {
@@ -143,7 +150,8 @@ impl OffsetStore {
         if growth > 0 && used + growth > PROGRESS_BYTES_MAX {
             return Err(OffsetsError::Limit("bytes of consumer state in the partition", PROGRESS_BYTES_MAX));
         }
-        let response = progress.commit_response(log);
+        let previous_offset = group.progress().offset().map(Offset::get);
+        let response = v1::CommitResponse { previous_offset, ..progress.commit_response(log) };
         self.groups.entry(name.clone()).or_default().on_committed(commit, progress);
         for event in &events {
             match event.kind {
@@ -158,10 +166,11 @@ impl OffsetStore {
 
     fn requeue(&mut self, requeue: &v1::RequeueRequest, principal: &str, log: LogBounds) -> Result<(), OffsetsError> {
         let (name, offset): (GroupName, _) = (requeue.group.parse()?, Offset(requeue.offset));
-        if !(log.low..log.high).contains(&offset) {
+        let copy = requeue.dead_letter.map(Offset);
+        if offset >= log.high || (offset < log.low && copy.is_none()) {
             return Err(OffsetsError::OutOfRange(offset, log));
         }
-        if self.groups.get_mut(&name).ok_or(OffsetsError::NoOffset)?.requeue(offset)? {
+        if self.groups.get_mut(&name).ok_or(OffsetsError::NoOffset)?.requeue(offset, copy, log.low)? {
             let event = Event::new(v1::TraceEventKind::Requeued, offset..offset.next());
             self.dead_lettered.remove(&name, &event.offsets);
             self.history.record(&name, principal, event, log.time);
@@ -174,12 +183,12 @@ impl OffsetStore {
             return;
         }
         let group = self.groups.entry(directive.group.clone()).or_default();
-        let event = group.progress().move_event(v1::TraceEventKind::Reset, directive.offset);
+        let before = group.progress().clone();
+        group.reset(directive);
+        let event = before.move_event(v1::TraceEventKind::Reset, group.progress());
         if directive.deleted {
             self.groups.remove(&directive.group);
             self.dead_lettered.remove_group(&directive.group);
-        } else {
-            group.reset(directive);
         }
         self.history.record(&directive.group, &directive.principal, event, log.time);
     }
@@ -215,7 +224,7 @@ impl OffsetStore {
         Ok(group.progress().commit_response(log))
     }
 
-    /// The group's lag. Without an offset, all retained records count. The offsets in `gaps` never do.
+    /// The group's lag. The offsets in `gaps` do not count.
     #[must_use]
     pub fn lag(&self, group: &GroupName, log: LogBounds, gaps: &OffsetSet) -> Lag {
         self.groups.get(group).map_or(&Progress::default(), GroupState::progress).lag(log, gaps)
@@ -225,6 +234,7 @@ impl OffsetStore {
     #[must_use]
     pub fn describe(&self, name: &GroupName, log: LogBounds, gaps: &OffsetSet) -> v1::DescribeOffsetsResponse {
         let group = self.groups.get(name);
+        let lag = self.lag(name, log, gaps);
         v1::DescribeOffsetsResponse {
             progress: Some(group.map(|group| group.progress().to_wire()).unwrap_or_default()),
             epoch: group.map_or(0, |group| group.epoch().get()),
@@ -233,7 +243,8 @@ impl OffsetStore {
             high_watermark: log.high.get(),
             readable_end: log.high.get(),
             gaps: gaps.to_wire(),
-            lag: self.lag(name, log, gaps).records,
+            lag: lag.records,
+            deleted_unread: lag.deleted_unread,
             oldest_unacked_us: 0,
             as_of_us: log.time.0,
         }

@@ -35,6 +35,8 @@ pub(super) struct Progress {
     /// Acknowledged records above `offset`.
     acked: OffsetSet,
     requeued: BTreeSet<Offset>,
+    /// For requeued records, the offsets of their dead letters.
+    copies: BTreeMap<Offset, Offset>,
     attempts: RangeMap<Offset, u32>,
     retries: BTreeMap<Offset, v1::Retry>,
 }
@@ -52,12 +54,11 @@ impl Progress {
         log: LogBounds,
     ) -> Result<Vec<Event>, OffsetsError> {
         let mut events = Vec::new();
+        if let Some(kafka) = &commit.kafka {
+            events = self.commit_kafka(kafka, log)?;
+        }
         if let Some(to) = commit.seek.map(Offset) {
-            if !(log.low..=log.high).contains(&to) {
-                return Err(OffsetsError::OutOfRange(to, log));
-            }
-            events.push(self.move_event(TraceEventKind::Seek, Some(to)));
-            *self = Self::at(Some(to));
+            events.push(self.seek(to, log)?);
         }
         let has_records = !(commit.delivered.is_empty() && commit.nacks.is_empty() && commit.acks.is_empty());
         if self.offset.is_none() && (has_records || commit.metadata.is_some()) {
@@ -83,12 +84,70 @@ impl Progress {
             self.ack(range, &mut events);
         }
         for offset in commit.requeued_acks.iter().copied().map(Offset) {
-            if self.requeued.remove(&offset) {
+            if self.remove_requeued(offset) {
                 self.settle(offset..offset.next(), &mut events);
             }
         }
         self.check_limits()?;
         Ok(events)
+    }
+
+    fn seek(&mut self, to: Offset, log: LogBounds) -> Result<Event, OffsetsError> {
+        if !(log.low..=log.high).contains(&to) {
+            return Err(OffsetsError::OutOfRange(to, log));
+        }
+        let replaced = std::mem::replace(self, Self::at(Some(to)));
+        self.inherit_requeued(&replaced);
+        Ok(replaced.move_event(TraceEventKind::Seek, self))
+    }
+
+    /// Moves to the offset that a Kafka client has committed (protocol G7).
+    ///
+    /// Kafka's commit does not say which records the client has read. A member is taken to have read from the committed
+    /// offset. It cannot have done so if there is none, or if retention has deleted that record.
+    fn commit_kafka(&mut self, commit: &v1::KafkaCommit, log: LogBounds) -> Result<Vec<Event>, OffsetsError> {
+        let to = Offset(commit.offset);
+        let Some(from) = self.offset else {
+            return Ok(vec![Event::of(TraceEventKind::Committed, self.seek(to, log)?.offsets)]);
+        };
+        if commit.seen_offset.map(Offset).is_some_and(|seen| seen <= to && !(seen..=to).contains(&from)) {
+            return Err(OffsetsError::MovedMeanwhile(from));
+        }
+        if to < from {
+            return Ok(vec![self.seek(to, log)?]);
+        }
+        let mut events = Vec::new();
+        if to > from {
+            self.ack(existing(from.get(), to.get(), log)?, &mut events);
+        }
+        if commit.is_outside || from < log.low {
+            let acked = events.iter_mut().filter(|event| event.kind == TraceEventKind::Acked);
+            acked.for_each(|event| event.kind = TraceEventKind::Committed);
+        }
+        Ok(events)
+    }
+
+    /// Acknowledges the records below `offset`, for a reset. Requeued records remain.
+    pub(super) fn skip_to(&mut self, offset: Option<Offset>) {
+        if let Some((from, to)) = self.offset.zip(offset).filter(|(from, to)| from < to) {
+            self.ack(from..to, &mut Vec::new());
+        }
+    }
+
+    /// Acknowledges one record, for a reset.
+    pub(super) fn skip_record(&mut self, offset: Offset) {
+        if self.offset.is_some() {
+            let record = offset..Offset(offset.get().saturating_add(1));
+            if self.remove_requeued(offset) {
+                self.settle(record.clone(), &mut Vec::new());
+            }
+            self.ack(record, &mut Vec::new());
+        }
+    }
+
+    fn remove_requeued(&mut self, offset: Offset) -> bool {
+        self.copies.remove(&offset);
+        self.requeued.remove(&offset)
     }
 
     /// Raises the delivery counts in `range` to `attempt`. Returns the number of stored ranges that it visited.
@@ -190,11 +249,27 @@ impl Progress {
         }
     }
 
-    /// Carries the requeued records over a reset. Their dead letters are settled, so nothing else remembers them.
+    /// Like [`Self::requeue`]. `copy` is the record's dead letter, which replaces it once it is below `low`.
+    pub(super) fn requeue_with_copy(
+        &mut self,
+        offset: Offset,
+        copy: Option<Offset>,
+        low: Offset,
+    ) -> Result<bool, OffsetsError> {
+        let is_new = self.requeue(offset)?;
+        if self.requeued.contains(&offset) {
+            self.copies.extend(copy.map(|copy| (offset, copy)));
+        } else if offset < low {
+            return Err(OffsetsError::Invalid("the group has yet to pass this deleted record; reset the group first"));
+        }
+        Ok(is_new)
+    }
+
+    /// Carries the requeued records over a move. Their dead letters are settled, so nothing else remembers them.
     pub(super) fn inherit_requeued(&mut self, replaced: &Self) {
         for offset in &replaced.requeued {
             // An error means that the group has no offset, or that the record is pending anyway or over the limit.
-            let _ = self.requeue(*offset);
+            let _ = self.requeue_with_copy(*offset, replaced.copies.get(offset).copied(), Offset::ZERO);
         }
     }
 
@@ -217,13 +292,24 @@ impl Progress {
         self.requeued.contains(&offset) || (Some(offset) >= self.offset && !self.acked.contains(offset))
     }
 
-    /// The history event for moving the committed offset to `to`. It covers every record whose state that changes.
-    pub(super) fn move_event(&self, kind: TraceEventKind, to: Option<Offset>) -> Event {
-        let (old, new) = (self.offset.unwrap_or_default(), to.unwrap_or_default());
-        let mut offsets = self.acked.clone();
-        offsets.insert_range(old.min(new)..old.max(new));
-        self.requeued.iter().for_each(|offset| offsets.insert(*offset));
-        Event { moved: (self.offset, to), ..Event::of(kind, offsets) }
+    /// The records that need no delivery.
+    fn done(&self) -> OffsetSet {
+        let mut done = self.acked.clone();
+        done.insert_range(Offset::ZERO..self.offset.unwrap_or_default());
+        self.requeued.iter().for_each(|offset| done.remove_range(*offset..offset.next()));
+        done
+    }
+
+    /// The history event for replacing this progress with `new`. It covers the records that need delivery in only one
+    /// of the two.
+    pub(super) fn move_event(&self, kind: TraceEventKind, new: &Self) -> Event {
+        let before = self.done();
+        let after = new.done();
+        let mut offsets = OffsetSet::default();
+        for (one, other) in [(&before, &after), (&after, &before)] {
+            one.ranges().flat_map(|range| other.missing_in(range)).for_each(|range| offsets.insert_range(range));
+        }
+        Event { moved: (self.offset, new.offset), ..Event::of(kind, offsets) }
     }
 
     pub(super) fn offset(&self) -> Option<Offset> {
@@ -236,13 +322,20 @@ impl Progress {
     }
 
     pub(super) fn lag(&self, log: LogBounds, gaps: &OffsetSet) -> Lag {
-        let offset = self.offset.unwrap_or(log.low);
         let mut done = self.acked.clone();
         gaps.ranges().for_each(|gap| done.insert_range(gap));
-        let behind = done.count_missing_in(offset..log.high);
-        let next = Some(done.first_missing_from(offset.max(log.low))).filter(|next| *next < log.high);
-        let oldest = self.requeued.range(log.low..).next().copied().into_iter().chain(next).min();
-        Lag { records: behind + self.requeued.len() as u64, oldest }
+        let Some(offset) = self.offset else {
+            let is_empty = done.count_missing_in(log.low..log.high) == 0;
+            return Lag { records: is_empty.then_some(0), oldest: None, deleted_unread: 0 };
+        };
+        let start = offset.max(log.low);
+        let next = Some(done.first_missing_from(start)).filter(|next| *next < log.high);
+        let lost = self.requeued.range(..log.low).filter(|offset| !self.copies.contains_key(offset)).count();
+        Lag {
+            records: Some(done.count_missing_in(start..log.high) + (self.requeued.len() - lost) as u64),
+            oldest: self.requeued.range(log.low..).next().copied().into_iter().chain(next).min(),
+            deleted_unread: done.count_missing_in(offset..log.low) + lost as u64,
+        }
     }
 
     pub(super) fn state_of(&self, offset: Offset) -> RecordState {
@@ -262,7 +355,7 @@ impl Progress {
     pub(super) fn estimated_bytes(&self) -> usize {
         let failures = self.retries.values().flat_map(|retry| &retry.failures);
         let text: usize = failures.map(|failure| ITEM_BYTES + failure.member.len() + failure.reason.len()).sum();
-        let items = self.acked.range_count() + self.attempts.len() + self.requeued.len();
+        let items = self.acked.range_count() + self.attempts.len() + self.requeued.len() + self.copies.len();
         text + items * ITEM_BYTES + self.metadata.len()
     }
 
@@ -272,6 +365,8 @@ impl Progress {
             requeued: self.requeued.iter().map(|offset| offset.get()).collect(),
             low_watermark: log.low.get(),
             high_watermark: log.high.get(),
+            previous_offset: self.offset.map(Offset::get),
+            skipped_deleted: 0,
         }
     }
 
@@ -323,7 +418,10 @@ impl Progress {
             end: range.end.get(),
             attempt: *attempt,
         };
+        let copy =
+            |(offset, copy): (&Offset, &Offset)| v1::RequeuedCopy { offset: offset.get(), dead_letter: copy.get() };
         v1::Progress {
+            copies: self.copies.iter().map(copy).collect(),
             offset: self.offset.map(Offset::get),
             metadata: self.metadata.clone(),
             acked: self.acked.to_wire(),
@@ -345,6 +443,7 @@ impl Progress {
             metadata: progress.metadata,
             acked: OffsetSet::from_wire(&progress.acked),
             requeued: progress.requeued.into_iter().map(Offset).collect(),
+            copies: progress.copies.iter().map(|copy| (Offset(copy.offset), Offset(copy.dead_letter))).collect(),
             retries: progress.retries.into_iter().map(|retry| (Offset(retry.offset), retry)).collect(),
         })
     }

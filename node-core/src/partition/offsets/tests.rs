@@ -36,7 +36,7 @@ impl Fixture {
     }
 
     fn claim(&mut self, epoch: u64, reset_epoch: u64, member: &str) -> Result<v1::ClaimResponse, OffsetsError> {
-        let grant = Some(v1::Grant { partition: 0, epoch, reset_epoch });
+        let grant = Some(v1::Grant { partition: 0, epoch, reset_epoch, proof: 0 });
         let claim = v1::ClaimRequest { group: GROUP.into(), grant, member: member.into(), ..Default::default() };
         let OffsetsOutcome::Claimed(response) = self.apply(Kind::Claim(claim))? else { panic!("a claim") };
         Ok(response)
@@ -100,7 +100,8 @@ fn reset(epoch: u64, offset: Option<u64>, undoes: u64) -> GroupDirective {
     GroupDirective {
         reset_epoch: GroupEpoch(epoch),
         offset: offset.map(Offset),
-        undoes: GroupEpoch(undoes),
+        previous_epoch: GroupEpoch(undoes),
+        undo: undoes != 0,
         principal: "operator".into(),
         ..GroupDirective::new(name())
     }
@@ -112,7 +113,7 @@ fn the_committed_offset_stops_at_the_first_unacknowledged_record() {
     assert_eq!(f.commit(acks(5, [(0, 2), (3, 10)])), Ok(Some(2)));
     assert_eq!(
         f.store.lag(&name(), f.log, &OffsetSet::default()),
-        Lag { records: 100_000 - 9, oldest: Some(Offset(2)) }
+        Lag { records: Some(100_000 - 9), oldest: Some(Offset(2)), deleted_unread: 0 }
     );
     assert_eq!(f.commit(acks(5, [(2, 3)])), Ok(Some(10)));
     assert_eq!(f.progress().acked, []);
@@ -145,8 +146,108 @@ fn a_late_duplicate_does_not_undo_a_seek() {
     let first = CommitRequest { sequence: 1, ..acks(5, [(0, 9)]) };
     f.commit(first.clone()).unwrap();
     f.commit(CommitRequest { sequence: 2, seek: Some(3), metadata: Some("m".into()), ..commit(5) }).unwrap();
-    assert_eq!(f.commit(first), Ok(Some(3)));
-    assert_eq!(f.progress().metadata, "m");
+    assert_eq!(f.commit(first), Err(OffsetsError::Superseded));
+    assert_eq!((f.progress().offset, f.progress().metadata), (Some(3), "m".into()));
+}
+
+#[test]
+fn the_owner_is_not_told_that_its_commits_succeed_after_an_invented_sequence_number() {
+    let mut f = Fixture::new();
+    f.commit(CommitRequest { sequence: u64::MAX, ..acks(5, [(0, 1)]) }).unwrap();
+    assert_eq!(f.commit(CommitRequest { sequence: 1, ..acks(5, [(1, 2)]) }), Err(OffsetsError::Superseded));
+    f.claim(6, 0, "a").unwrap();
+    assert_eq!(f.commit(CommitRequest { sequence: 1, ..acks(6, [(1, 2)]) }), Ok(Some(2)));
+}
+
+/// All of the first 1 000 records are acknowledged but 10 and 500, which have failed.
+fn stuck() -> Fixture {
+    let mut f = Fixture::new();
+    let failures = vec![nack(10, 3, 0), nack(500, 1, 0)];
+    f.commit(CommitRequest { nacks: failures, ..acks(5, [(0, 10), (11, 500), (501, 1_000)]) }).unwrap();
+    f
+}
+
+#[test]
+fn a_reset_forwards_keeps_the_rest_of_the_progress_and_traces_only_what_it_skips() {
+    let mut f = stuck();
+    let before = f.progress();
+    f.direct(&reset(8, Some(20), 0));
+    assert_eq!((f.progress().offset, &f.progress().retries[..]), (Some(500), &before.retries[1..]));
+    let was_skipped = |offset| f.events(offset).iter().any(|(kind, ..)| *kind == TraceEventKind::Reset);
+    assert_eq!([10, 15, 499, 500, 501].map(was_skipped), [true, false, false, false, false]);
+    f.direct(&reset(9, Some(10), 8));
+    assert_eq!(f.progress(), before);
+
+    // The missed directive may have asked for a replay.
+    f.direct(&GroupDirective { previous_epoch: GroupEpoch(10), ..reset(11, Some(20), 0) });
+    assert_eq!(f.progress(), v1::Progress { offset: Some(20), ..Default::default() });
+}
+
+#[test]
+fn a_skip_acknowledges_one_record_even_a_requeued_one() {
+    let mut f = stuck();
+    f.requeue(3).unwrap();
+    let skip = |epoch, previous, record| GroupDirective {
+        previous_epoch: GroupEpoch(previous),
+        skip: Some(Offset(record)),
+        ..reset(epoch, Some(10), 0)
+    };
+    f.direct(&skip(8, 0, 500));
+    f.direct(&skip(9, 8, 3));
+    use RecordState::{Done, Retrying};
+    assert_eq!([3, 10, 11, 500].map(|offset| f.trace(offset).state()), [Done, Retrying, Done, Done]);
+}
+
+fn kafka(epoch: u64, offset: u64, seen_offset: Option<u64>) -> CommitRequest {
+    let is_outside = seen_offset.is_some();
+    let kafka = v1::KafkaCommit { offset, client: "app".into(), is_outside, seen_offset, is_undoable: false };
+    CommitRequest { kafka: Some(kafka), ..commit(epoch) }
+}
+
+#[test]
+fn a_kafka_commit_acknowledges_only_the_records_that_a_member_has_read_from_the_committed_offset() {
+    let mut f = Fixture::new();
+    f.direct(&reset(6, None, 0));
+    f.claim(7, 6, "coordinator").unwrap();
+    for commit in [kafka(7, 2, None), kafka(7, 4, None), kafka(7, 6, Some(4))] {
+        f.commit(commit).unwrap();
+    }
+    f.log.low = Offset(8);
+    f.commit(kafka(7, 10, None)).unwrap();
+    use TraceEventKind::{Acked, Committed};
+    let expected = [Committed, Acked, Committed, Committed].map(|kind| vec![(kind, "app".to_owned(), 0)]);
+    assert_eq!([1, 3, 5, 9].map(|offset| f.events(offset)), expected);
+}
+
+#[test]
+fn a_kafka_reader_outside_the_group_cannot_reverse_a_move_that_it_has_not_seen() {
+    let mut f = Fixture::new();
+    f.commit(acks(5, [(0, 50)])).unwrap();
+    // The offset was moved back from 80, or forwards from 10.
+    for outdated in [kafka(5, 90, Some(80)), kafka(5, 20, Some(10))] {
+        assert_eq!(f.commit(outdated), Err(OffsetsError::MovedMeanwhile(Offset(50))));
+    }
+    assert_eq!(f.commit(kafka(5, 60, Some(10))), Ok(Some(60)), "it has passed the new offset");
+    assert_eq!(f.commit(kafka(5, 5, Some(60))), Ok(Some(5)), "it goes back on purpose");
+}
+
+#[test]
+fn the_lag_counts_readable_records_and_is_unknown_without_an_offset() {
+    let mut f = stuck();
+    f.requeue(3).unwrap();
+    f.log.low = Offset(1_200);
+    assert!(matches!(f.requeue(4), Err(OffsetsError::OutOfRange(..))));
+    let with_copy = v1::RequeueRequest { group: GROUP.into(), offset: 4, dead_letter: Some(0), ..Default::default() };
+    f.apply(Kind::Requeue(with_copy)).unwrap();
+    let lag = |f: &Fixture| f.store.lag(&name(), f.log, &OffsetSet::default());
+    assert_eq!(lag(&f), Lag { records: Some(98_801), oldest: Some(Offset(1_200)), deleted_unread: 203 });
+    f.commit(CommitRequest { seek: Some(1_200), ..commit(5) }).unwrap();
+    assert_eq!((f.progress().requeued, f.progress().copies.len()), (vec![3, 4], 1), "a seek loses no dead letter");
+
+    f.direct(&reset(6, None, 0));
+    assert_eq!(lag(&f), Lag { records: None, oldest: None, deleted_unread: 0 });
+    f.log.low = f.log.high;
+    assert_eq!(lag(&f).records, Some(0));
 }
 
 #[test]
@@ -364,7 +465,7 @@ proptest! {
             .unwrap();
             let progress = f.progress();
             prop_assert_eq!(progress.offset, (0..).find(|offset| !acked.contains(offset)));
-            prop_assert_eq!(f.store.lag(&name(), f.log, &OffsetSet::default()).records, 100_000 - acked.len() as u64);
+            prop_assert_eq!(f.store.lag(&name(), f.log, &OffsetSet::default()).records, Some(100_000 - acked.len() as u64));
             let counted = progress.delivered.iter().flat_map(|range| range.start..range.end);
             let mut remembered = counted.chain(progress.retries.iter().map(|retry| retry.offset));
             prop_assert!(remembered.all(|offset| !acked.contains(&offset)));

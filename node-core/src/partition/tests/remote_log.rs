@@ -123,11 +123,14 @@ fn a_gap_is_no_lag_and_cannot_be_requeued() {
     let mut state = partition();
     change(&mut state, Change::Recover(manifest()));
     let lag = |state: &Partition, group: &str| {
-        let Lag { records, oldest } =
+        let Lag { records, oldest, .. } =
             state.offsets().lag(&group.parse().unwrap(), state.bounds(), &state.remote().gaps());
         (records, oldest.map(Offset::get))
     };
-    assert_eq!(["ahead", "behind", "new"].map(|name| lag(&state, name)), [(0, None), (13, Some(17)), (15, Some(15))]);
+    assert_eq!(
+        ["ahead", "behind", "new"].map(|name| lag(&state, name)),
+        [(Some(0), None), (Some(13), Some(17)), (None, None)]
+    );
     assert_eq!(state.gap_offsets(), RESUMED - 30);
 
     let requeue = v1::RequeueRequest { group: "ahead".into(), offset: 35, ..Default::default() };
@@ -135,9 +138,17 @@ fn a_gap_is_no_lag_and_cannot_be_requeued() {
     assert_eq!(state.apply_offsets(&operation), Err(OffsetsError::InGap(Offset(35))));
 
     publish(&mut state, (1, 0, 0), &[plain("a"), plain("b")]).unwrap();
-    assert_eq!(lag(&state, "ahead"), (2, Some(RESUMED)));
+    assert_eq!(lag(&state, "ahead"), (Some(2), Some(RESUMED)));
     trim(&mut state, RESUMED + 1);
-    assert_eq!((lag(&restored(&state), "behind"), state.gap_offsets()), ((15, Some(RESUMED + 1)), 0));
+    assert_eq!((lag(&restored(&state), "behind"), state.gap_offsets()), ((Some(1), Some(RESUMED + 1)), 0));
+
+    let behind = || "behind".to_owned();
+    let mut apply = |kind| state.apply_offsets(&OffsetsOperation { kind: Some(kind), ..Default::default() }).unwrap();
+    let grant = Some(v1::Grant { epoch: 1, ..Default::default() });
+    apply(Kind::Claim(v1::ClaimRequest { group: behind(), grant, member: "a".into(), ..Default::default() }));
+    let seek = v1::CommitRequest { group: behind(), epoch: 1, seek: Some(RESUMED + 1), ..Default::default() };
+    let crate::partition::OffsetsOutcome::Committed(response) = apply(Kind::Commit(seek)) else { panic!("a commit") };
+    assert_eq!(response.skipped_deleted, 14, "the gap has no records to lose");
 }
 
 #[test]
@@ -191,7 +202,7 @@ fn any_number_of_dead_letters_is_delivered_again() {
         let extents = vec![segment(0, end)];
         change(&mut state, Change::Recover(Manifest { end, extents, groups, ..Manifest::default() }));
         let name = "g".parse().unwrap();
-        assert_eq!(state.offsets().lag(&name, state.bounds(), &state.remote().gaps()).records, expected_lag);
+        assert_eq!(state.offsets().lag(&name, state.bounds(), &state.remote().gaps()).records, Some(expected_lag));
         let state_of = |offset| state.offsets().trace(Offset(offset), &[], state.bounds()).groups[0].state();
         assert!((0..count).all(|number| state_of(2 * number) == v1::RecordState::Waiting));
     }

@@ -26,9 +26,11 @@ pub mod scaling;
 mod settings;
 pub mod topics;
 
+use quorate_consensus::directory::CommandKind;
 use quorate_consensus::rule::Rule;
+use quorate_proto::control::DiskSpace;
 use quorate_proto::ids::Ticket;
-use quorate_proto::refusal::Refusal;
+use quorate_proto::refusal::{Reason, Refusal};
 
 use super::audit::describe;
 use super::context::{AdminCall, Context};
@@ -76,7 +78,16 @@ impl AdminHandler<'_> {
             AdminRequest::PurgeTopic { name, id, plan } => topics::purge(ctx, call, &name, id, &plan),
             AdminRequest::RestoreTopic { name, id, .. } => topics::restore(ctx, call, &name, id),
             AdminRequest::ResetGroup(request) => self.reset_plans.execute(ctx, call, self.sessions, &request),
-            AdminRequest::DeleteGroup(group) => groups::delete(ctx, call, self.sessions, &group),
+            AdminRequest::DeleteGroup(request) => groups::delete(ctx, call, self.sessions, &request),
+            AdminRequest::Record { record, moved } => {
+                ctx.ensure_leading(&record.subject)?;
+                // Clients must not use up the space that is kept for the protocol's own commands (protocol B5).
+                if self.disk.space_level() == DiskSpace::Full {
+                    return Err(Refusal::new(Reason::Busy, "the disk is full", "the audit log", "repeat the call"));
+                }
+                let command = moved.and_then(|moved| groups::note_move(ctx, call, &record.subject, moved));
+                ctx.propose_admin(call, command.unwrap_or(CommandKind::Audit(Vec::new())), &record.subject)
+            }
             AdminRequest::Handoff { topic, partition, to, pin } => {
                 leaders::hand_off(ctx, call, self.controller, (&topic, partition), &to, pin)
             }

@@ -3,7 +3,7 @@
 use quorate_proto::control::RetentionChange;
 use quorate_proto::ids::PartitionNo;
 use quorate_proto::slot::Partitioner;
-use quorate_proto::v1::AuditRecord;
+use quorate_proto::v1::{AuditChain, AuditRecord};
 
 use crate::observer::event::AdminRequest;
 
@@ -13,6 +13,9 @@ pub fn describe(request: &AdminRequest) -> AuditRecord {
     let none = String::new;
     let (operation, subject, arguments) = match request {
         AdminRequest::Idempotent { request, .. } => return describe(request),
+        AdminRequest::Record { record, .. } => {
+            return AuditRecord { chain: AuditChain::Admin.into(), ..*record.clone() }
+        }
         AdminRequest::CreateTopic { name, partitions, retention, partitioner, recovery, .. } => {
             let settings = RetentionChange::from(Some((*retention).into()));
             let hash = (*partitioner != Partitioner::default()).then(|| format!("--partitioner {partitioner} "));
@@ -30,14 +33,17 @@ pub fn describe(request: &AdminRequest) -> AuditRecord {
             ("topic restore", name.clone(), id.map_or_else(none, |id| format!("--id {id}")))
         }
         AdminRequest::ResetGroup(reset) => {
-            let topic = reset.topic.parse::<quorate_proto::names::TopicName>();
-            let topic = topic.map_or_else(|_| reset.topic.clone(), |name| name.to_string());
-            match reset.undo {
-                true => ("group undo", reset.group.clone(), format!("--topic {topic}")),
-                false => ("group reset", reset.group.clone(), format!("--topic {topic} --to {}", reset.target)),
-            }
+            let topic = topic_flag(&reset.topic);
+            let skipped = reset.partitions.iter().find_map(|change| Some((change.partition, change.skip?)));
+            let (operation, arguments) = match skipped {
+                _ if reset.undo => ("group undo", topic),
+                Some((partition, offset)) => ("group skip", format!("{topic} --offset {partition}:{offset}")),
+                None => ("group reset", format!("{topic} --to {}", reset.target)),
+            };
+            (operation, reset.group.clone(), arguments)
         }
-        AdminRequest::DeleteGroup(group) => ("group delete", group.clone(), none()),
+        AdminRequest::DeleteGroup(delete) if delete.topic.is_empty() => ("group delete", delete.group.clone(), none()),
+        AdminRequest::DeleteGroup(delete) => ("group delete", delete.group.clone(), topic_flag(&delete.topic)),
         AdminRequest::Handoff { topic, partition, to, pin } => {
             ("leader handoff", label(topic, partition), format!("--to {to}{}", if *pin { "" } else { " --no-pin" }))
         }
@@ -63,6 +69,11 @@ pub fn describe(request: &AdminRequest) -> AuditRecord {
         AdminRequest::AcceptTime { .. } => ("cluster accept-time", "cluster time".to_owned(), none()),
     };
     AuditRecord { operation: operation.to_owned(), subject, arguments, ..AuditRecord::default() }
+}
+
+fn topic_flag(topic: &str) -> String {
+    let full_name = topic.parse::<quorate_proto::names::TopicName>();
+    format!("--topic {}", full_name.map_or_else(|_| topic.to_owned(), |name| name.to_string()))
 }
 
 fn describe_settings(change: &RetentionChange) -> String {

@@ -7,10 +7,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_consensus::directory::groups::refusal;
+use quorate_consensus::directory::groups::{check_partitions, refusal};
 use quorate_consensus::directory::{CommandKind, Directory, GroupChange, GroupCommand, Topic};
 use quorate_proto::groups::GroupName;
-use quorate_proto::ids::{GroupEpoch, TopicId};
+use quorate_proto::ids::{GroupEpoch, PartitionNo, TopicId};
+use quorate_proto::internal::MovedOffsets;
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1::{self, PartitionReset, ResetGroupRequest};
@@ -59,7 +60,8 @@ impl ResetPlans {
         let groups = state.directory().consumer_groups();
         let reversed = groups.check_reset(&group, topic, request.undo)?;
         check_new_offsets(&group, &request.partitions, reversed)?;
-        let (epoch, topic, target, undo) = (groups.epoch_of(&group), topic.id, request.target.clone(), request.undo);
+        let epoch = groups.epoch_of(&group, topic.id);
+        let (topic, target, undo) = (topic.id, request.target.clone(), request.undo);
         let partitions = request.partitions.clone();
         let basis = format!("reset {group} {epoch} {topic} {target} {undo} {partitions:?}");
         let token = plan_token::issue(&basis, state.clock.read(now));
@@ -90,7 +92,7 @@ impl ResetPlans {
         let plan = self.find(request).filter(|plan| ctx.now.since(plan.issued) < PLAN_LIFETIME).ok_or_else(|| {
             stale("the group has no such plan; plans expire after 10 minutes, or with the observer leader".to_owned())
         })?;
-        if let Some(why) = plan.outdated_by(request, topic.id, groups.epoch_of(&group)) {
+        if let Some(why) = plan.outdated_by(request, topic.id, groups.epoch_of(&group, topic.id)) {
             return Err(stale(format!("plan {} no longer matches what would happen: {why}", plan.token)));
         }
         let reset = v1::GroupReset {
@@ -123,8 +125,10 @@ impl ResetPlans {
 impl Plan {
     /// What has changed since the preview, if anything that matters.
     fn outdated_by(&self, request: &ResetGroupRequest, topic: TopicId, epoch: GroupEpoch) -> Option<String> {
-        if (self.topic, &self.target, self.undo) != (topic, &request.target, request.undo) {
-            return Some("it is for another topic or target".to_owned());
+        let named = |reset: &PartitionReset| (reset.partition, reset.skip);
+        let has_same_partitions = self.partitions.iter().map(named).eq(request.partitions.iter().map(named));
+        if !has_same_partitions || (self.topic, &self.target, self.undo) != (topic, &request.target, request.undo) {
+            return Some("it is for another topic, partition or target".to_owned());
         }
         if self.epoch != epoch {
             return Some("the group has changed".to_owned());
@@ -149,10 +153,10 @@ fn validate<'a>(directory: &'a Directory, request: &ResetGroupRequest) -> Result
         let action = format!("use at most {TARGET_MAX} bytes without control characters");
         return Err(invalid(&group, "the description of the target is not valid", &action));
     }
-    if !request.partitions.iter().map(|reset| reset.partition as usize).eq(0..topic.groups.len()) {
-        let what = format!("a reset must list all {} partitions of topic {}, in order", topic.groups.len(), topic.name);
-        return Err(invalid(&group, what, "read the offsets of every partition"));
+    if request.partitions.is_empty() {
+        return Err(invalid(&group, "the reset names no partition", "list the partitions to change"));
     }
+    check_partitions(&group, topic, request.partitions.iter().map(|reset| PartitionNo(reset.partition)))?;
     Ok((group, topic))
 }
 
@@ -162,16 +166,22 @@ fn check_new_offsets(
     partitions: &[PartitionReset],
     reversed: Option<&v1::GroupReset>,
 ) -> Result<(), Refusal> {
-    for (index, reset) in partitions.iter().enumerate() {
-        match reversed.and_then(|reversed| reversed.partitions.get(index)) {
-            Some(reversed) if reset.after != reversed.before => {
-                let what = format!("partition {index} would not return to its offset before the latest reset");
-                return Err(invalid(group, what, "describe the group again, and repeat the call"));
-            }
-            None if reset.after.is_none() && reset.before.is_some() => {
-                return Err(invalid(group, format!("partition {index} has no new offset"), "set `after`"));
-            }
-            _ => {}
+    let restored = |reversed: &v1::GroupReset| {
+        let wanted = partitions.iter().map(|reset| (reset.partition, reset.after, reset.skip));
+        wanted.eq(reversed.partitions.iter().map(|reset| (reset.partition, reset.before, None)))
+    };
+    if !reversed.is_none_or(restored) {
+        let what = "the partitions would not return to their offsets before the latest reset";
+        return Err(invalid(group, what, "describe the group again, and repeat the call"));
+    }
+    for reset in partitions {
+        let index = reset.partition;
+        if reversed.is_none() && reset.after.is_none() && reset.before.is_some() {
+            return Err(invalid(group, format!("partition {index} has no new offset"), "set `after`"));
+        }
+        if reset.skip.is_some() && (reset.before.is_none() || reset.after != reset.before) {
+            let what = format!("a skip in partition {index} needs the committed offset as `before` and `after`");
+            return Err(invalid(group, what, "without an offset, set one with `quorate group reset`"));
         }
         if let Some(what) = out_of_range(reset.after, reset) {
             let action = "reset the group to an offset within that range, or to `earliest` or `latest`";
@@ -188,11 +198,37 @@ fn out_of_range(offset: Option<u64>, partition: &PartitionReset) -> Option<Strin
     Some(format!("offset {offset} is outside the range of partition {partition}, which is {low} to {high}"))
 }
 
-/// Proposes the deletion of a group.
-pub fn delete(ctx: &mut Context<'_>, call: AdminCall, nodes: &Sessions, group: &str) -> Result<(), Refusal> {
+/// Proposes the deletion of a group, or of its offsets in one topic.
+pub fn delete(
+    ctx: &mut Context<'_>,
+    call: AdminCall,
+    nodes: &Sessions,
+    request: &v1::DeleteGroupRequest,
+) -> Result<(), Refusal> {
     ensure_serving(ctx, nodes)?;
-    let group: GroupName = group.parse()?;
-    ctx.directory().consumer_groups().check_deletion(&group)?;
-    let change = GroupChange::Delete;
+    let group: GroupName = request.group.parse()?;
+    let partitions: Vec<_> = request.partitions.iter().copied().map(PartitionNo).collect();
+    let topic = match request.topic.as_str() {
+        "" if partitions.is_empty() => None,
+        "" => return Err(invalid(&group, "partitions are listed without a topic", "name the topic")),
+        name => Some(request::topic(ctx.directory(), &group, name, &[])?),
+    };
+    ctx.directory().consumer_groups().check_deletion(&group, topic)?;
+    topic.map_or(Ok(()), |topic| check_partitions(&group, topic, partitions.iter().copied()))?;
+    let change = topic.map_or(GroupChange::Delete, |topic| GroupChange::DeleteOffsets { topic: topic.id, partitions });
     ctx.propose_admin(call, CommandKind::ConsumerGroup(GroupCommand { group, change }), SUBJECT)
+}
+
+/// The command that makes a Kafka client's move of offsets the group's latest reset. `None` if it is malformed.
+pub fn note_move(ctx: &Context<'_>, call: AdminCall, group: &str, moved: MovedOffsets) -> Option<CommandKind> {
+    let reset = v1::GroupReset {
+        target: "the offsets of a Kafka commit".to_owned(),
+        undo: false,
+        partitions: moved.partitions,
+        principal: ctx.principal_of(call),
+        at_us: ctx.cluster_time().0,
+    };
+    let topic = TopicId::from_slice(&moved.topic_id)?;
+    let change = GroupChange::Moved { topic, granted_at: GroupEpoch(moved.epoch), reset };
+    Some(CommandKind::ConsumerGroup(GroupCommand { group: group.parse().ok()?, change }))
 }

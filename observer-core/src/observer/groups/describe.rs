@@ -85,7 +85,7 @@ impl GroupCoordinator {
         let topic = |(topic, subscription): (&Topic, &Subscription)| v1::GroupTopic {
             topic: topic.name.clone(),
             topic_id: Bytes::copy_from_slice(&topic.id.to_bytes()),
-            reset_epoch: subscription.reset_epoch.get(),
+            reset_epochs: subscription.directives.iter().map(|directive| directive.reset_epoch.get()).collect(),
             last_reset: subscription.last_reset.clone(),
         };
         Ok(v1::GroupDescription {

@@ -6,7 +6,7 @@ use quorate_consensus::directory::groups::{refusal, topic_deleted};
 use quorate_consensus::directory::{
     CommandKind, ConsumerGroup, GroupChange, GroupCommand, Member, MemberUpdate, Ownership,
 };
-use quorate_proto::groups::{GroupName, SESSION_TIMEOUT};
+use quorate_proto::groups::{GrantKey, GroupName, SESSION_TIMEOUT};
 use quorate_proto::ids::{GroupEpoch, MemberId, PartitionNo, Ticket};
 use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::{human_duration, BootTime};
@@ -114,7 +114,11 @@ impl GroupSessions {
             return;
         }
         (self.epoch, self.grants) = (group.epoch, group.grants_by_member());
+        let key = ctx.directory().consumer_groups().grant_key();
         for (id, member) in &group.members {
+            for (grant, _) in self.grants.get_mut(id).into_iter().flatten() {
+                grant.proof = key.proof(&self.name, member.topic, grant);
+            }
             self.sessions.entry(*id).or_insert_with(|| Session::new(member.clone(), Phase::Joined, now));
         }
     }
@@ -187,6 +191,7 @@ impl GroupSessions {
         if update.is_empty() {
             return;
         }
+        update.grant_key = GrantKey::from_seed(ctx.cfg.seed);
         let command = GroupCommand { group: self.name.clone(), change: GroupChange::Members(update) };
         self.in_flight = ctx.propose(CommandKind::ConsumerGroup(command), Pending::ConsumerGroup(self.name.clone()));
         if !self.in_flight {

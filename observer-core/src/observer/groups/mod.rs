@@ -24,7 +24,7 @@ use quorate_proto::refusal::{Reason, Refusal};
 use quorate_proto::time::BootTime;
 use quorate_proto::v1;
 
-pub use self::admin::{delete, ResetPlans};
+pub use self::admin::{delete, note_move, ResetPlans};
 use self::clock::SessionClock;
 use self::group::GroupSessions;
 use self::request::ensure_serving;

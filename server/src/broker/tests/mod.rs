@@ -104,6 +104,7 @@ fn node_with(limits: ClientLimits) -> Node {
         clock: Arc::clone(&clock) as Arc<dyn Clock>,
         publishing_behind: Arc::default(),
         closing: closed,
+        auditor: crate::audit::Auditor::without_observers(),
         security: Security::default(),
     };
     let broker = Arc::new(Broker::new(backend, limits));

@@ -71,6 +71,8 @@ pub(super) const METRICS: &[Metric] = &[
     metric("quorate_key_index_failures_total", C, Unit::Count, "Times that the key index was discarded"),
     metric("quorate_group_lag_records", G, Unit::Count, "Records that a consumer group has not acknowledged"),
     metric("quorate_group_lag_seconds", G, Unit::Seconds, "Age of a consumer group's oldest unacknowledged record"),
+    metric("quorate_group_deleted_unread_records", G, Unit::Count, "Unacknowledged records that retention has deleted"),
+    metric("quorate_group_deleted_unread_skipped_total", C, Unit::Count, "Such records that consumers have moved past"),
     metric("quorate_wal_queue_bytes", G, Unit::Bytes, "Bytes that wait for their flush"),
     metric("quorate_storage_queue_bytes", G, Unit::Bytes, "Bytes that wait for the storage thread"),
     metric("quorate_tail_cache_bytes", G, Unit::Bytes, "Bytes in tail caches"),

@@ -36,7 +36,13 @@ impl Deliveries {
     /// The observers have committed a reset.
     pub fn on_reset(&mut self, cursor: &Cursor, reset: &Reset) {
         self.on_finished(cursor, reset.epoch, Offset::ZERO..reset.offset.unwrap_or_default());
+        reset.skip.into_iter().for_each(|record| self.on_finished(cursor, reset.epoch, record..record.next()));
         self.undos.extend(reset.undo.then_some(reset.epoch));
+    }
+
+    /// The reset with `epoch` has kept these acknowledgements, which were checked before.
+    pub fn on_kept(&mut self, cursor: &Cursor, epoch: GroupEpoch, acked: &OffsetSet) {
+        acked.ranges().for_each(|range| self.on_finished(cursor, epoch, range));
     }
 
     /// Checks a group's newest state.

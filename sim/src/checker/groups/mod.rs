@@ -99,8 +99,14 @@ impl GroupCheckers {
         self.commits.check(now, partition, after)?;
         for (group, state) in &after.groups {
             let cursor = Cursor { partition, group: group.clone() };
+            let replaced = before.groups.get(group).filter(|before| before.reset_epoch != state.reset_epoch);
+            if let Some(replaced) = replaced {
+                if self.resets.check_kept(now, &cursor, replaced, state)? {
+                    self.delivery.on_kept(&cursor, GroupEpoch(state.reset_epoch), &acknowledged(progress(replaced)));
+                }
+            }
             self.delivery.check(now, &cursor, state)?;
-            let was_reset = before.groups.get(group).is_some_and(|before| before.reset_epoch != state.reset_epoch);
+            let was_reset = replaced.is_some();
             let is_current = self.resets.latest(&cursor).get() == state.reset_epoch;
             if until_consumed && is_current && !was_reset {
                 retention::check(now, &cursor, before.low..after.low, progress(state))?;

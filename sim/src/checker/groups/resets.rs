@@ -1,5 +1,6 @@
-//! Invariant: a reset, an undo or a deletion applies to all partitions or none (protocol G3). It happens only in an
-//! empty group, each partition's next owner finds its offset, and in the end every partition has applied it.
+//! Invariant: a reset, an undo or a deletion applies to all its partitions or none (protocol G3). It happens only in
+//! an empty group, each partition's next owner finds its offset, and in the end every partition has applied it. A move
+//! forwards keeps the acknowledgements.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,7 @@ use quorate_proto::ids::{GroupEpoch, Offset};
 use quorate_proto::internal::GroupOffsetsState;
 use quorate_proto::v1;
 
-use super::Cursor;
+use super::{acknowledged, first_missing, progress, Cursor};
 use crate::checker::Violation;
 use crate::time::Instant;
 
@@ -24,11 +25,17 @@ pub struct Reset {
     pub offset: Option<Offset>,
     /// It reverses the previous reset.
     pub undo: bool,
+    /// It only skips this record.
+    pub skip: Option<Offset>,
+    /// The epoch of the reset before it.
+    pub previous: GroupEpoch,
 }
 
 #[derive(Debug, Default)]
 struct Ledger {
     resets: BTreeMap<GroupEpoch, Reset>,
+    /// The committed offsets after the resets that have kept acknowledgements.
+    landed: BTreeMap<GroupEpoch, Offset>,
     /// The group does not exist.
     is_deleted: bool,
     /// The highest epoch with which a commit has been sent.
@@ -57,9 +64,9 @@ impl Resets {
         let mut new = Vec::new();
         for name in all.map(|(name, _)| name).collect::<BTreeSet<_>>() {
             let used = after.get(name).and_then(|group| group.topics.get(&topic.id));
-            let epoch = used.map_or_else(|| after.epoch_of(name), |used| used.reset_epoch);
-            let last = used.and_then(|used| used.last_reset.as_ref());
             for (number, partition) in topic.groups.iter().enumerate() {
+                let directive = used.map(|used| &used.directives[number]);
+                let epoch = directive.map_or_else(|| after.epoch_of(name, topic.id), |directive| directive.reset_epoch);
                 let cursor = Cursor { partition: *partition, group: name.clone() };
                 let is_new = epoch > self.latest(&cursor);
                 let ledger = self.ledgers.entry(cursor.clone()).or_default();
@@ -71,8 +78,13 @@ impl Resets {
                 if groups.any(|(old, new)| old.members.keys().any(|id| new.members.contains_key(id))) {
                     return Err(Violation::new(NAME, now, format!("{name} was reset although it had members")));
                 }
-                let offset = last.and_then(|reset| reset.partitions[number].after).map(Offset);
-                let reset = Reset { epoch, offset, undo: last.is_some_and(|reset| reset.undo) };
+                let reset = Reset {
+                    epoch,
+                    offset: directive.and_then(|directive| directive.offset),
+                    undo: directive.is_some_and(|directive| directive.undo),
+                    skip: directive.and_then(|directive| directive.skip),
+                    previous: directive.map(|directive| directive.previous_epoch).unwrap_or_default(),
+                };
                 ledger.resets.insert(epoch, reset);
                 new.push((cursor, reset));
             }
@@ -102,6 +114,34 @@ impl Resets {
         [0, 1, 2].map(|kind| kinds.clone().filter(|of| *of == kind).count() as u64)
     }
 
+    /// Checks the states of a group just before and after a partition has applied a reset. Returns true if the reset
+    /// had to keep the acknowledgements.
+    ///
+    /// # Errors
+    /// It has lost one.
+    pub fn check_kept(
+        &mut self,
+        now: Instant,
+        cursor: &Cursor,
+        before: &GroupOffsetsState,
+        after: &GroupOffsetsState,
+    ) -> Result<bool, Violation> {
+        let Some(ledger) = self.ledgers.get_mut(cursor) else { return Ok(false) };
+        let Some(reset) = ledger.resets.get(&GroupEpoch(after.reset_epoch)).copied() else { return Ok(false) };
+        let is_forward = progress(before).offset.is_some_and(|offset| Some(Offset(offset)) < reset.offset);
+        if reset.undo || reset.previous.get() != before.reset_epoch || !(is_forward || reset.skip.is_some()) {
+            return Ok(false);
+        }
+        let mut expected = acknowledged(progress(before));
+        if let Some(offset) = first_missing(&expected, &acknowledged(progress(after))) {
+            return Err(Violation::new(NAME, now, format!("{cursor}: {reset:?} lost the acknowledgement of {offset}")));
+        }
+        let skipped = reset.skip.map_or(Offset::ZERO..reset.offset.unwrap_or_default(), |record| record..record.next());
+        expected.insert_range(skipped);
+        ledger.landed.insert(reset.epoch, expected.first_missing_from(Offset::ZERO));
+        Ok(true)
+    }
+
     /// A member is about to send a commit, which may move the offset.
     pub fn on_commit_sent(&mut self, cursor: &Cursor, epoch: GroupEpoch) {
         let ledger = self.ledgers.entry(cursor.clone()).or_default();
@@ -121,8 +161,14 @@ impl Resets {
     ) -> Result<bool, Violation> {
         let epoch = GroupEpoch(grant.reset_epoch);
         let untouched = self.ledgers.get(cursor).filter(|ledger| ledger.committed_with < epoch);
-        match untouched.and_then(|ledger| ledger.resets.get(&epoch)) {
-            Some(reset) if reset.offset != found => {
+        let reset = untouched.and_then(|ledger| ledger.resets.get(&epoch));
+        let landed = untouched.and_then(|ledger| ledger.landed.get(&epoch).copied());
+        let expected = |reset: &Reset| {
+            let is_first_skipped = reset.skip.is_some() && reset.skip == reset.offset;
+            landed.or(if is_first_skipped { reset.offset.map(Offset::next) } else { reset.offset })
+        };
+        match reset {
+            Some(reset) if expected(reset) != found => {
                 Err(Violation::new(NAME, now, format!("{cursor}: the first claim after {reset:?} found {found:?}")))
             }
             reset => Ok(reset.is_some()),

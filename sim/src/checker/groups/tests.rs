@@ -30,7 +30,8 @@ fn group(members: &[u128], owner: u128) -> ConsumerGroup {
         kafka_coordinator: None,
     };
     let owners = vec![Some(Ownership { member: MemberId(owner), epoch: GroupEpoch(1), revoked: None })];
-    let used = Subscription { owners, reset_epoch: none, undoes: none, principal: String::new(), last_reset: None };
+    let directives = vec![quorate_proto::groups::GroupDirective::new("g".parse().unwrap())];
+    let used = Subscription { owners, epoch: none, directives, last_reset: None };
     let members = members.iter().map(|id| (MemberId(*id), member.clone())).collect();
     ConsumerGroup { epoch: GroupEpoch(1), members, topics: [(TOPIC, used)].into() }
 }

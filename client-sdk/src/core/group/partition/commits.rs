@@ -217,6 +217,7 @@ impl Commits {
             requeued_acks: batch.requeued_acks.clone(),
             release: batch.release,
             cluster_id: cx.cluster.to_string(),
+            ..v1::CommitRequest::default()
         };
         self.sent_at = cx.now;
         self.in_flight = Some((cx.request(self.partition, Request::Commit(request)), batch));

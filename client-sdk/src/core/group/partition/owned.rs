@@ -468,6 +468,7 @@ impl Partition {
                 self.high_watermark = self.high_watermark.max(high_watermark);
                 self.reader.on_response(cx, id, Ok(Fetched { batches, next_offset, high_watermark }));
             }
+            Ok(Response::RequeuedCopy(record)) => self.reader.on_copy(id, record.map(|record| *record)),
             Ok(Response::DeadLetter) => self.on_dead_letter(cx, id, None),
             Err(cause) if self.dead_letters.is_waiting_for(id) => self.on_dead_letter(cx, id, Some(cause)),
             Err(cause) if cause.reason == Reason::StaleMember => self.lose(cause),

@@ -40,7 +40,7 @@ pub(super) struct Reader {
     /// Those that have not been read, with their delivery counts. They are fetched one at a time.
     requeued_unread: BTreeMap<Offset, u32>,
     requeued_request: Option<(RequestId, Offset)>,
-    /// The record is `None` if its offset is in a gap.
+    /// The record is `None` if its offset is in a gap, or if it is deleted and has no copy.
     requeued_fetched: Option<(Offset, Result<Option<ConsumerRecord>, Refusal>)>,
 }
 
@@ -109,9 +109,19 @@ impl Reader {
         if response.as_ref().is_ok_and(|fetched| fetched.next_offset <= offset) {
             return;
         }
+        if response.as_ref().is_err_and(|cause| cause.reason == Reason::OffsetOutOfRange) {
+            self.requeued_request = Some((cx.request(id.partition, Request::RequeuedCopy(offset)), offset));
+            return;
+        }
         let only_record = |batches| ChunkCursor::new(id.partition, offset..offset.next(), batches).next().transpose();
         let record = response.and_then(|fetched| only_record(fetched.batches));
         self.requeued_fetched = Some((offset, record.map(|record| record.as_ref().map(ConsumerRecord::detached))));
+    }
+
+    pub fn on_copy(&mut self, id: RequestId, record: Option<ConsumerRecord>) {
+        if let Some((_, offset)) = self.requeued_request.take_if(|(request, _)| *request == id) {
+            self.requeued_fetched = Some((offset, Ok(record)));
+        }
     }
 
     pub fn next(&mut self, cx: &mut Context) -> Option<Read> {
@@ -120,8 +130,8 @@ impl Reader {
             let retry = self.retries.remove(&offset);
             return Some(match fetched {
                 Ok(Some(record)) => Read::Record(Unacked::new(record, attempts, true), retry),
-                Err(cause) if cause.reason != Reason::OffsetOutOfRange => Read::Failed(cause),
-                Ok(None) | Err(_) => Read::Deleted { offset, has_retry: retry.is_some() },
+                Err(cause) => Read::Failed(cause),
+                Ok(None) => Read::Deleted { offset, has_retry: retry.is_some() },
             });
         }
         if self.next_requeued().is_some() {

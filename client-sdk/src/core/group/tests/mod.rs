@@ -121,7 +121,7 @@ impl Rig {
     /// The member learns of grants and revocations with the next response to a heartbeat.
     fn grant(&mut self, partition: PartitionNo) {
         self.revoke(partition);
-        self.grants.push(v1::Grant { partition: partition.get(), epoch: self.epoch, reset_epoch: 0 });
+        self.grants.push(v1::Grant { partition: partition.get(), epoch: self.epoch, ..Default::default() });
     }
 
     fn revoke(&mut self, partition: PartitionNo) {

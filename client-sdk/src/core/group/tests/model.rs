@@ -150,6 +150,7 @@ impl Partition {
             Request::Fetch { offset, .. } => Ok(self.fetch(*offset)),
             Request::ListOffset(StartAt::Earliest) => Ok(Response::ListOffset(Offset(self.low))),
             Request::ListOffset(_) => Ok(Response::ListOffset(Offset(self.high()))),
+            Request::RequeuedCopy(_) => Ok(Response::RequeuedCopy(None)),
             Request::DeadLetter { .. } => Ok(Response::DeadLetter),
         };
         Some(result.map_err(refusal))
@@ -172,6 +173,7 @@ impl Partition {
             delivered: delivered.collect(),
             retries: retries.into_values().collect(),
             requeued: requeued.into_iter().collect(),
+            copies: Vec::new(),
         };
         Ok(v1::ClaimResponse {
             progress: Some(progress),
@@ -211,6 +213,7 @@ impl Partition {
             requeued: self.progress.requeued.iter().copied().collect(),
             low_watermark: self.low,
             high_watermark: self.high(),
+            ..Default::default()
         })
     }
 }

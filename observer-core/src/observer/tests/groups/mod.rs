@@ -129,7 +129,9 @@ impl TestCluster {
             _ => None,
         });
         let latest = received.max_by_key(|all| all.version).expect("assignments");
-        latest.replicas.iter().map(|replica| replica.consumer_groups.clone()).collect()
+        let without_key =
+            |directive: &GroupDirective| GroupDirective { grant_key: Default::default(), ..directive.clone() };
+        latest.replicas.iter().map(|replica| replica.consumer_groups.iter().map(without_key).collect()).collect()
     }
 
     /// Withholds or completes the flushes of all observers, so that nothing commits in between.

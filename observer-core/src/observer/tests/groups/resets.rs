@@ -12,6 +12,7 @@ fn request(cluster: &TestCluster, offsets: [(Option<u64>, Option<u64>); 2]) -> R
         after,
         low_watermark: 0,
         high_watermark: 100,
+        skip: None,
     };
     ResetGroupRequest {
         group: GROUP.to_owned(),
@@ -54,7 +55,7 @@ fn execute(cluster: &mut TestCluster, request: &ResetGroupRequest) -> Result<(),
 }
 
 fn delete() -> AdminRequest {
-    AdminRequest::DeleteGroup(GROUP.to_owned())
+    AdminRequest::DeleteGroup(Box::new(v1::DeleteGroupRequest { group: GROUP.to_owned(), ..Default::default() }))
 }
 
 fn offsets(cluster: &TestCluster) -> Vec<Option<u64>> {
@@ -109,21 +110,38 @@ fn an_undo_reverses_the_latest_reset_once() {
     let reversal = planned(&mut cluster, undo).unwrap();
     execute(&mut cluster, &reversal).unwrap();
     let directive = &cluster.directives()[1][0];
-    assert!(directive.undoes == reset_epoch && directive.reset_epoch > reset_epoch);
+    assert!(directive.undo && directive.previous_epoch == reset_epoch && directive.reset_epoch > reset_epoch);
     assert_eq!(offsets(&cluster), [Some(5), None]);
     assert_eq!(cluster.last_change().operation, "group undo");
     assert_eq!(planned(&mut cluster, undo), Err(Reason::InvalidArgument));
 }
 
 #[test]
+fn a_reset_and_its_undo_leave_the_directives_of_other_partitions_as_they_are() {
+    let mut cluster = TestCluster::serving(2);
+    let reset = planned(&mut cluster, forward).unwrap();
+    execute(&mut cluster, &reset).unwrap();
+    let other = cluster.directives()[1].clone();
+    for (undo, before, after) in [(false, Some(50), Some(51)), (true, Some(51), Some(50))] {
+        let mut partial = ResetGroupRequest { undo, ..request(&cluster, [(before, after); 2]) };
+        partial.partitions.truncate(1);
+        let partial = preview(&mut cluster, partial).unwrap();
+        execute(&mut cluster, &partial).unwrap();
+        assert_eq!((offsets(&cluster)[0], &cluster.directives()[1]), (after, &other));
+    }
+}
+
+#[test]
 fn an_invalid_reset_is_refused() {
     type Spoil = fn(&mut ResetGroupRequest);
     let mut cluster = TestCluster::serving(2);
-    let cases: [(Spoil, Reason); 10] = [
+    let cases: [(Spoil, Reason); 12] = [
         (|r| r.group = "a/b".to_owned(), Reason::InvalidArgument),
         (|r| r.target = "x".repeat(101), Reason::InvalidArgument),
         (|r| r.topic_id.clear(), Reason::InvalidArgument),
-        (|r| r.partitions.truncate(1), Reason::InvalidArgument),
+        (|r| r.partitions.clear(), Reason::InvalidArgument),
+        (|r| r.partitions[1].partition = 2, Reason::InvalidArgument),
+        (|r| r.partitions[0].skip = Some(7), Reason::InvalidArgument),
         (|r| r.partitions.reverse(), Reason::InvalidArgument),
         (|r| r.partitions[0].after = None, Reason::InvalidArgument),
         (|r| r.partitions[1].after = Some(101), Reason::OffsetOutOfRange),
@@ -152,7 +170,8 @@ fn a_reset_may_leave_a_missing_or_trimmed_offset_as_it_is() {
 fn a_plan_is_stale_when_its_basis_has_changed() {
     let mut cluster = TestCluster::serving(2);
     let reset = planned(&mut cluster, forward).unwrap();
-    let changes: [fn(&mut ResetGroupRequest); 5] = [
+    let changes: [fn(&mut ResetGroupRequest); 6] = [
+        |r| r.partitions.truncate(1),
         |r| r.plan = "0000-00".to_owned(),
         |r| r.group = "other".to_owned(),
         |r| r.target = "earliest".to_owned(),

@@ -40,7 +40,8 @@ impl World {
             GroupAction::Seek(host) => self.seek(host),
             GroupAction::Requeue(group) => self.requeue(name(group)),
             GroupAction::Administer(group, GroupOperation::Delete) => {
-                self.send_admin_request(&AdminRequest::DeleteGroup(group.into()));
+                let request = v1::DeleteGroupRequest { group: group.into(), ..Default::default() };
+                self.send_admin_request(&AdminRequest::DeleteGroup(Box::new(request)));
             }
             GroupAction::Administer(group, operation) => {
                 if self.preview_reset(&name(group), operation == GroupOperation::Undo).is_none() {
@@ -118,7 +119,8 @@ impl World {
             let state = self.nodes[&leader].process.as_ref()?.core.state_machine(*id)?;
             let v1::DescribeOffsetsResponse { progress, low_watermark, high_watermark, .. } =
                 state.offsets().describe(group, state.bounds(), &Default::default());
-            Some(v1::PartitionReset { partition, before: progress?.offset, after: None, low_watermark, high_watermark })
+            let before = progress?.offset;
+            Some(v1::PartitionReset { partition, before, after: None, low_watermark, high_watermark, skip: None })
         };
         (0..).zip(&self.groups).map(read).collect()
     }
@@ -130,13 +132,26 @@ impl World {
         let (clock, core) = (observer.clock.read(self.now), &mut observer.process.as_mut()?.core);
         let latest =
             core.directory().consumer_groups().get(group).and_then(|g| g.topics.get(&topic)?.last_reset.clone());
-        for (number, reset) in partitions.iter_mut().enumerate() {
+        let reversed = if undo { latest?.partitions } else { Vec::new() };
+        partitions.retain_mut(|reset| {
+            if undo {
+                let old = reversed.iter().find(|old| old.partition == reset.partition);
+                reset.after = old.and_then(|old| old.before);
+                return old.is_some();
+            }
             let lowest = reset.high_watermark.saturating_sub(REWIND_MAX).max(reset.low_watermark);
-            reset.after = match undo {
-                true => latest.as_ref()?.partitions[number].before,
-                false => Some(self.rng.between(lowest, reset.high_watermark)),
-            };
-        }
+            let stuck = reset.before.filter(|offset| (reset.low_watermark..reset.high_watermark).contains(offset));
+            match (self.rng.between(0, 5), stuck) {
+                (0, _) => return false,
+                (1, Some(offset)) => reset.after = Some(offset + 1),
+                (2, Some(offset)) => {
+                    reset.after = Some(offset);
+                    reset.skip = Some(offset);
+                }
+                _ => reset.after = Some(self.rng.between(lowest, reset.high_watermark)),
+            }
+            true
+        });
         let request = v1::ResetGroupRequest {
             group: group.to_string(),
             topic: TOPIC.to_owned(),
@@ -153,7 +168,9 @@ impl World {
     }
 
     pub(super) fn execute_reset(&mut self, request: v1::ResetGroupRequest) {
-        let Some(partitions) = self.read_offsets(&request.group.parse().expect("a valid name")) else { return };
+        let Some(read) = self.read_offsets(&request.group.parse().expect("a valid name")) else { return };
+        let again = |old: &v1::PartitionReset| v1::PartitionReset { skip: old.skip, ..read[old.partition as usize] };
+        let partitions = request.partitions.iter().map(again).collect();
         let request = Box::new(v1::ResetGroupRequest { partitions, ..request });
         self.send_admin_request(&AdminRequest::ResetGroup(request));
     }

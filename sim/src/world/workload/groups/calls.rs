@@ -265,6 +265,7 @@ impl World {
         };
         let response = match call.request {
             Request::ListOffset(at) => Ok(Response::ListOffset(if at == StartAt::Earliest { low } else { high })),
+            Request::RequeuedCopy(_) => Ok(Response::RequeuedCopy(None)),
             Request::Fetch { offset, .. } if offset < low => Err(refusal(Reason::OffsetOutOfRange, "it was trimmed")),
             Request::Fetch { offset, .. } if offset < high => {
                 let batches = segments.entries.iter().flat_map(|entry| &entry.batches);
