@@ -9,8 +9,8 @@ from support import BOOTSTRAP, Connection, consumer, message_class, quorate_json
 
 TOPIC = "ledger"
 # `first` is the topic between the two recoveries. It ends with the two records after the first gap.
-MIDDLE = quorate_json("topic", "describe", "first")["partition"][0]["high_watermark"] - 2
-END = quorate_json("topic", "describe", TOPIC)["partition"][0]["high_watermark"]
+MIDDLE = quorate_json("topic", "describe", "first")[0]["partition"][0]["high_watermark"] - 2
+END = quorate_json("topic", "describe", TOPIC)[0]["partition"][0]["high_watermark"]
 OFFSETS = [0, 1, 2, MIDDLE, MIDDLE + 1]
 
 # From the start, from within the first gap, and from within the last.
