@@ -137,7 +137,8 @@ impl Sender {
     /// Names the row before `line` that has this record key and has failed.
     fn earlier_failure(&self, line: u64, key: Option<&Bytes>) -> Option<String> {
         let earlier = self.failed_keys.get(key?).filter(|earlier| **earlier < line)?;
-        Some(format!("line {earlier} has the same record key and failed (--keep-going publishes later rows)"))
+        let hint = if self.keep_going { "" } else { " (--keep-going publishes later rows)" };
+        Some(format!("line {earlier} has the same record key and failed{hint}"))
     }
 
     fn sent(&mut self, row: &Queued, sent: Result<DeliveryFuture, SendError>) -> Result<(), String> {
@@ -146,6 +147,10 @@ impl Sender {
             Ok(pending) => pending,
             Err(error) => {
                 self.summary.not_sent(line, Some(error.reason()), &error.to_string());
+                if let Some(key) = key.clone().filter(|_| error.reason() == Reason::Busy) {
+                    // Its partition is stuck. The row is valid, so even --keep-going must not let later ones pass it.
+                    self.failed_keys.entry(key).or_insert(line);
+                }
                 return self.failed_unsent(line, key.map_or(RowKey::Absent, RowKey::Known));
             }
         };

@@ -2,7 +2,8 @@
 //!
 //! A partition may hold as much as is still free. One busy partition therefore gets half of the buffer, and n of them
 //! leave 1/(n + 1) to the rest. The limit applies to healthy partitions too, because a stuck one would otherwise have
-//! filled the buffer by the time that it is recognised.
+//! filled the buffer by the time that it is recognised. Large records can still fill it, so a partition with an empty
+//! share may exceed the buffer by what the stuck ones hold.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,9 +87,16 @@ impl Buffer {
         let fits = self.used.records + own.records < self.config.max_buffered_records as usize
             && self.used.bytes + own.bytes + bytes <= self.config.max_buffered_bytes as usize;
         if !fits {
-            // A record without a key gets another partition if this one is stuck.
-            return Err(if is_shared && keyed.is_some() { self.why_full(now, partition) } else { Full::Wait(None) });
+            if !is_shared {
+                return Err(Full::Wait(None));
+            }
+            if own.records > 0 {
+                // A record without a key gets another partition if this one is stuck.
+                return Err(if keyed.is_some() { self.why_full(now, partition) } else { Full::Wait(None) });
+            }
+            self.fits_beside_stuck(now, bytes)?;
         }
+        let share = self.shares.entry(partition).or_default();
         // A timeout may empty the share of a stuck partition. That must not make the next caller wait again.
         let has_just_failed = share.abandoned_at.is_some_and(|at| now.since(at) < self.config.stuck_after);
         if share.used.records == 0 && !has_just_failed {
@@ -101,11 +109,26 @@ impl Buffer {
         Ok(partition)
     }
 
+    /// When a partition is stuck unless it answers. `None` if its share is empty.
+    fn stuck_at(&self, share: &Share) -> Option<BootTime> {
+        (share.used.records > 0).then(|| share.silent_since + self.config.stuck_after.min(STUCK_AFTER_MAX))
+    }
+
+    /// Checks that a record would fit if the stuck partitions held nothing.
+    fn fits_beside_stuck(&self, now: BootTime, bytes: usize) -> Result<(), Full> {
+        let working = || self.shares.values().filter(|share| self.stuck_at(share).is_some_and(|at| at > now));
+        let records: usize = working().map(|share| share.used.records).sum();
+        let held: usize = working().map(|share| share.used.bytes).sum();
+        if records < self.config.max_buffered_records as usize
+            && held + bytes <= self.config.max_buffered_bytes as usize
+        {
+            return Ok(());
+        }
+        Err(Full::Wait(working().filter_map(|share| self.stuck_at(share)).min()))
+    }
+
     fn why_full(&self, now: BootTime, partition: PartitionNo) -> Full {
-        let stuck_at = |number: &PartitionNo| {
-            let share = self.shares.get(number).filter(|share| share.used.records > 0)?;
-            Some(share.silent_since + self.config.stuck_after.min(STUCK_AFTER_MAX))
-        };
+        let stuck_at = |number: &PartitionNo| self.stuck_at(self.shares.get(number)?);
         let may_work = |other: &PartitionNo| stuck_at(other).is_none_or(|at| at > now);
         match stuck_at(&partition) {
             Some(at) if at > now => Full::Wait(Some(at)),
@@ -183,6 +206,15 @@ mod tests {
         buffer.set_sticky_partition(P1);
         assert_eq!(buffer.reserve(at(15), None, 1), Ok(P1));
         assert_eq!(buffer.reserve(at(18), Some(P0), 1), Err(Full::Wait(None)), "all partitions are stuck");
+    }
+
+    #[test]
+    fn a_stuck_partition_that_fills_the_buffer_does_not_stop_another() {
+        let mut buffer = buffer(3, OnGap::HaltKey);
+        assert_eq!(buffer.reserve(at(10), Some(P0), 7_000), Ok(P0));
+        assert_eq!(buffer.reserve(at(11), Some(P1), 7_000), Err(Full::Wait(Some(at(13)))));
+        assert_eq!(fill(&mut buffer, at(13), Some(P1), 7_000), (1, Full::Wait(Some(at(16)))));
+        assert_eq!(buffer.reserve(at(14), Some(PartitionNo(2)), 7_000), Err(Full::Wait(Some(at(16)))));
     }
 
     #[test]
