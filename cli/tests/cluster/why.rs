@@ -106,7 +106,7 @@ fn why_names_the_missing_nodes_and_the_next_action() {
     let slo = quorate(&cluster, &["slo", "--output", "json"]).ok().json();
     assert!(slo["summary"]["window_s"].as_f64() > Some(0.0), "{slo}");
 
-    let nobody = quorate_ops::dev_layout::ReservedPorts::find().expect("ports").ports.observers().join(",");
-    let refused = quorate(&cluster, &["why", "orders/0", "--observers", &nobody, "--timeout", "1s"]);
+    let unused = quorate_ops::dev_layout::ReservedPorts::find().expect("ports").ports.observers().join(",");
+    let refused = quorate(&cluster, &["why", "orders/0", "--observers", &unused, "--timeout", "1s"]);
     assert!(refused.code() == 1 && refused.stderr.contains("docs/runbooks/observers-lost.md"), "{}", refused.stderr);
 }

@@ -38,6 +38,11 @@ pub(crate) struct LeaderClient {
     pub(crate) last_error: Option<Refusal>,
 }
 
+/// The instant at which a timeout ends. One that would overflow the clock, such as `Duration::MAX`, ends in a year.
+pub(crate) fn deadline_after(timeout: Duration) -> tokio::time::Instant {
+    tokio::time::Instant::now() + timeout.min(Duration::from_secs(365 * 86_400))
+}
+
 /// Why a request failed.
 pub(crate) enum CallError {
     /// A permanent refusal.

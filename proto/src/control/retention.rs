@@ -207,16 +207,18 @@ impl RetentionChange {
 
 impl From<RetentionChange> for TopicSettings {
     fn from(change: RetentionChange) -> Self {
-        let millis = |age: Duration| u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        // On the wire, 0 means no limit. A limit of zero must arrive as one that is too small. Kafka's numbers are signed.
+        let limit = |number: u64| number.clamp(1, i64::MAX.unsigned_abs());
+        let millis = |age: Duration| limit(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         Self {
             retention_age_ms: change.age.map(|age| age.map_or(0, millis)),
-            retention_bytes: change.bytes.map(|bytes| bytes.unwrap_or(0)),
+            retention_bytes: change.bytes.map(|bytes| bytes.map_or(0, limit)),
             keys_min: change.keys,
             retain_until_consumed: change.until_consumed,
             trace_history_bytes: change.trace_bytes,
             tiered: change.tiered,
             local_retention_age_ms: change.local_age.map(|age| age.map_or(0, millis)),
-            local_retention_bytes: change.local_bytes.map(|bytes| bytes.unwrap_or(0)),
+            local_retention_bytes: change.local_bytes.map(|bytes| bytes.map_or(0, limit)),
         }
     }
 }
@@ -363,5 +365,15 @@ mod tests {
         assert_eq!(text(None, Some(1_500)), "up to 1500 B per partition");
         let held = Retention { age: Some(DAY), until_consumed: true, ..Retention::default() };
         assert_eq!(held.to_string(), "for 1 d, and until consumed");
+    }
+
+    #[test]
+    fn a_limit_of_zero_is_refused_and_does_not_become_no_limit() {
+        let age = RetentionChange { age: Some(Some(Duration::from_micros(5))), ..RetentionChange::default() };
+        let bytes = RetentionChange { local_bytes: Some(Some(0)), ..RetentionChange::default() };
+        for change in [age, bytes] {
+            let received = RetentionChange::from(Some(TopicSettings::from(change)));
+            assert!(received.apply_to(Retention::default()).validate().is_err(), "{received:?}");
+        }
     }
 }

@@ -208,13 +208,17 @@ impl Admin {
     /// than the caller needs `admin`.
     ///
     /// # Errors
-    /// As [`Self::list_users`]; `INVALID_ARGUMENT` if `resource` is a prefix.
+    /// As [`Self::list_users`]; `INVALID_ARGUMENT` if `principal` is empty or `resource` is a prefix.
     pub async fn check_access(
         &self,
         principal: &str,
         right: Right,
         resource: &ResourcePattern,
     ) -> Result<AccessDecision, Refusal> {
+        if principal.is_empty() {
+            // On the wire, that would ask about the caller.
+            return Err(Refusal::new(Reason::InvalidArgument, "the principal is empty", "access check", "name one"));
+        }
         let request = v1::CheckAccessRequest {
             principal: principal.to_owned(),
             right: v1::Right::from(right).into(),
@@ -256,7 +260,7 @@ fn members(role: &str, principals: &[impl AsRef<str>]) -> v1::RoleMembersRequest
     v1::RoleMembersRequest { role: role.to_owned(), principals, operation_id: new_operation_id() }
 }
 
-/// Fails for a rule that this version cannot represent. Leaving it out would hide a right that somebody has.
+/// Fails for a rule that this version cannot represent. Leaving it out would hide a right that a principal has.
 fn parse_rule(wire: v1::AclRule) -> Result<AclRule, Refusal> {
     let unknown =
         |bad| Refusal::new(Reason::UnsupportedVersion, format!("{bad}"), "an access rule", "upgrade the client");

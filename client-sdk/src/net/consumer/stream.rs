@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use futures::Stream;
 use quorate_proto::access::Right;
 use quorate_proto::ids::{Offset, PartitionNo};
-use quorate_proto::refusal::Refusal;
+use quorate_proto::refusal::{Reason, Refusal};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
@@ -96,6 +96,11 @@ impl ConsumerBuilder {
     pub async fn build(self) -> Result<Consumer, Refusal> {
         let topic = self.context.topic(&self.topic).await.map_err(|refusal| needing(Right::Consume, refusal))?;
         let partitions = self.partitions.unwrap_or_else(|| topic.partitions.keys().copied().collect());
+        if let Some(unknown) = self.starts.keys().chain(self.ends.keys()).find(|no| !topic.partitions.contains_key(no))
+        {
+            let what = format!("a start or an end is set for {unknown}, which does not exist");
+            return Err(Refusal::new(Reason::InvalidArgument, what, &*topic.name, "use one of the topic's partitions"));
+        }
         let mut starts = Vec::new();
         // Nodes limit reads per connection, so each consumer gets its own connections.
         let channels = self.context.channels.separate();

@@ -19,7 +19,7 @@ use crate::core::error;
 use crate::core::key_outcome::KeyOutcome;
 use crate::core::routes::TopicRoutes;
 use crate::net::context::ClientContext;
-use crate::net::leader_client::{CallError, LeaderClient};
+use crate::net::leader_client::{deadline_after, CallError, LeaderClient};
 use crate::net::security::needing;
 use crate::net::trace::{trace, KeyTrace};
 
@@ -106,7 +106,7 @@ impl KeyLookup {
     /// # Errors
     /// `UNKNOWN_TOPIC`, `INVALID_ARGUMENT`, or another permanent refusal.
     pub async fn outcome(&self) -> Result<KeyOutcome, Refusal> {
-        self.outcome_from(&mut self.leader_client().await?, Instant::now() + self.timeout).await
+        self.outcome_from(&mut self.leader_client().await?, deadline_after(self.timeout)).await
     }
 
     /// Looks up the record as [`Self::outcome`] does, and traces it if it is committed.
@@ -117,7 +117,7 @@ impl KeyLookup {
     /// As [`Self::outcome`] and [`crate::Client::trace`].
     pub async fn trace(&self) -> Result<KeyTrace, Refusal> {
         let mut leader = self.leader_client().await?;
-        let deadline = Instant::now() + self.timeout;
+        let deadline = deadline_after(self.timeout);
         match self.outcome_from(&mut leader, deadline).await? {
             KeyOutcome::Committed { offset, .. } => {
                 let left = deadline.saturating_duration_since(Instant::now());
@@ -184,7 +184,7 @@ impl KeyLookup {
 
     async fn send_resolve(&self) -> Result<(Result<v1::OutcomeResponse, CallError>, PartitionNo), Refusal> {
         let mut leader = self.leader_client().await?;
-        let deadline = Instant::now() + self.timeout;
+        let deadline = deadline_after(self.timeout);
         let created_at = match self.key_creation(&mut leader, deadline).await {
             Ok(created_at) => created_at,
             Err(why) => return Ok((Err(why), leader.partition)),

@@ -25,7 +25,7 @@ use crate::core::takeover::{fence_batch, TakeoverRequest, TakeoverResponse};
 use crate::net::consumer::fetch_call::{parse_batches, NO_BATCHES};
 use crate::net::consumer::stream::FETCH_BYTES_MIN;
 use crate::net::context::ClientContext;
-use crate::net::leader_client::{CallError, LeaderClient};
+use crate::net::leader_client::{deadline_after, CallError, LeaderClient};
 use crate::net::takeover::send_takeover_request;
 
 /// Delay before retrying a fence while a later epoch's batch is uncommitted.
@@ -48,7 +48,7 @@ impl LogScan {
     /// Makes the outcome of `record` final. Cancellation: safe.
     pub(crate) async fn resolve(&self, record: &Unresolved, timeout: Duration) -> Result<KeyOutcome, Refusal> {
         let partition = record.partition;
-        match self.decide(record, Instant::now() + timeout).await {
+        match self.decide(record, deadline_after(timeout)).await {
             Ok(outcome) => Ok(outcome),
             Err(CallError::TimedOut(why)) => Ok(KeyOutcome::Indeterminate { partition, cause: why }),
             // Retention has deleted that part of the log, so the outcome cannot be determined.

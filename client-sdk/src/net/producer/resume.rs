@@ -22,7 +22,7 @@ use crate::core::start_at::StartAt;
 use crate::core::takeover::{ProducerIdentity, Takeover, TakeoverResult};
 use crate::net::consumer::stream::ConsumerBuilder;
 use crate::net::context::ClientContext;
-use crate::net::leader_client::{CallError, LeaderClient};
+use crate::net::leader_client::{deadline_after, CallError, LeaderClient};
 use crate::net::takeover::send_takeover_request;
 
 /// The takeover results for every partition of a topic.
@@ -42,7 +42,7 @@ pub(crate) async fn take_over(
     name: &str,
     timeout: Duration,
 ) -> Result<(ProducerIdentity, TopicTakeover), Refusal> {
-    let deadline = Instant::now() + timeout;
+    let deadline = deadline_after(timeout);
     let mut partitions = topic.partitions.keys().copied();
     let lowest = partitions.next().unwrap_or_default();
     let begun = Takeover::begin(named_producer(topic.origin_id, name));

@@ -41,6 +41,19 @@ async fn key_outcomes_are_reported_and_survive_a_failover() {
 }
 
 #[tokio::test]
+async fn extreme_arguments_neither_panic_nor_pass_unnoticed() {
+    let fake = FakeCluster::start(1).await;
+    let client = client(&fake).await;
+    let outcome = client.key_lookup("orders", "k").timeout(std::time::Duration::MAX).outcome().await;
+    assert!(matches!(outcome, Ok(KeyOutcome::NotSeenYet { .. })));
+    let consumer = client.consumer("orders").end_partition_at(PartitionNo(7), Offset(1)).build().await;
+    assert_eq!(consumer.unwrap_err().reason, Reason::InvalidArgument);
+    let cluster = quorate_proto::access::ResourcePattern::cluster();
+    let access = client.admin().check_access("", quorate_proto::access::Right::Admin, &cluster).await;
+    assert_eq!(access.unwrap_err().reason, Reason::InvalidArgument);
+}
+
+#[tokio::test]
 async fn the_outcome_is_indeterminate_without_a_leader() {
     let fake = FakeCluster::start(1).await;
     let client = client(&fake).await;
