@@ -137,15 +137,21 @@ fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Opt
     (edits <= word.chars().count().max(best.chars().count()) / 2).then_some(best)
 }
 
-/// The candidate that the variable `name` probably misspells: it is one edit away (two for a long name), or only the
-/// unit suffix is missing.
+/// The candidate that the variable `name` probably misspells: it is one edit away (two for a long name), only the unit
+/// suffix is missing, or the table's name is missing or comes last.
 fn near_miss<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     const LONG_NAME: usize = 8;
     let name = name.to_uppercase();
     let edits_max = if name.len() < LONG_NAME { 1 } else { 2 };
     let lacks_unit = |candidate: &str| matches!(candidate.strip_prefix(&name), Some("_MS" | "_S" | "_BYTES"));
+    let misplaces_table = |candidate: &str| {
+        let (table, key) = candidate.split_once('_').unwrap_or_default();
+        (name == key && key.contains('_')) || name == format!("{key}_{table}")
+    };
     let scored = candidates.into_iter().map(|candidate| (osa_distance(&name, candidate), candidate));
-    scored.filter(|(edits, candidate)| *edits <= edits_max || lacks_unit(candidate)).min().map(|(_, found)| found)
+    let is_near =
+        |&(edits, candidate): &(usize, &str)| edits <= edits_max || lacks_unit(candidate) || misplaces_table(candidate);
+    scored.filter(is_near).min().map(|(_, found)| found)
 }
 
 #[cfg(test)]
@@ -302,8 +308,9 @@ mod tests {
 
     #[test]
     fn only_a_misspelled_variable_is_a_near_miss() {
-        let known = ["NAME", "DATA_DIR", "DRAIN_MS", "OBSERVERS", "METRICS_LISTEN"];
-        for typo in ["NMAE", "DATADIR", "data_dir", "DRAIN", "METRIC_LISTN"] {
+        let known =
+            ["NAME", "DATA_DIR", "DRAIN_MS", "OBSERVERS", "METRICS_LISTEN", "MEMORY_CACHE_BYTES", "THREADS_PEER"];
+        for typo in ["NMAE", "DATADIR", "data_dir", "DRAIN", "METRIC_LISTN", "CACHE_BYTES", "PEER_THREADS"] {
             assert!(near_miss(typo, known).is_some(), "{typo}");
         }
         for other in ["SERVICE_HOST", "PORT", "PORT_7301_TCP_ADDR", "OBSERVERS_PORT", "METRICS_PORT", "HOME"] {
