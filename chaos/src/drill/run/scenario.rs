@@ -230,8 +230,15 @@ impl Scenario<'_> {
     }
 
     async fn hand_off_repeatedly(&self, fault: &Fault) -> Result<Option<String>, Error> {
-        let (started, admin) = (Instant::now(), self.client.admin());
-        let (mut completed, mut attempted) = (0, 0);
+        let started = Instant::now();
+        let admin = self.client.admin();
+        let epochs = || async {
+            let partitions = admin.describe_topic(self.topic).await?.partitions;
+            Ok::<u64, Error>(partitions.iter().map(|partition| partition.leader_epoch.get()).sum())
+        };
+        let epochs_before = epochs().await?;
+        let mut completed = 0;
+        let mut attempted = 0;
         while started.elapsed() < fault.duration {
             let partitions = admin.describe_topic(self.topic).await?.partitions;
             let handoffs = partitions.iter().filter_map(|partition| {
@@ -245,7 +252,9 @@ impl Scenario<'_> {
             completed += results.iter().filter(|result| result.is_ok()).count();
             self.wait(fault.interval.unwrap_or_default(), &[]).await?;
         }
-        Ok((completed > 0).then(|| format!("{completed} of {attempted} handoffs completed")))
+        // An answer alone proves nothing, so a handoff counts only as far as the leaders' epochs have risen.
+        let completed = completed.min(epochs().await?.saturating_sub(epochs_before) as usize);
+        Ok((completed * 2 > attempted).then(|| format!("{completed} of {attempted} handoffs completed")))
     }
 
     /// Reads the canary replicas back from their disks. The periodic scrub would find the damage too, but much later.
