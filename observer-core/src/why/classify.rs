@@ -37,7 +37,7 @@ pub fn state_of(facts: &Facts) -> Diagnosis {
     let leader_connected = reported_leader.is_some_and(|leader| {
         facts.replicas.iter().any(|replica| replica.node == leader.node && replica.process == ProcessState::Up)
     });
-    let serving = reported_leader.is_some_and(|leader| leader.serving) && leader_connected;
+    let serving = reported_leader.is_some_and(|leader| leader.serving && !leader.recovering) && leader_connected;
     let blocked = reported_leader.filter(|_| serving).and_then(|leader| blocked_state(facts, leader));
     if let Some(state) = blocked.filter(|_| facts.health == HealthFacts::Healthy) {
         return state;

@@ -152,6 +152,8 @@ pub struct LeaderFacts {
     pub stall: Option<StallFacts>,
     /// Expiry is paused after a clock jump (W5).
     pub expiry_paused: bool,
+    /// It is loading a recovered history, and refuses clients (T5).
+    pub recovering: bool,
     /// Why its work on the object store fails, and the runbook for that.
     pub tiering_error: Option<(String, Runbook)>,
     /// How long it has been the leader.

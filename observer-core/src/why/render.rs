@@ -215,6 +215,14 @@ fn handoff(facts: &Facts, state: Diagnosis) -> ExplanationText {
 }
 
 fn elected(facts: &Facts) -> ExplanationText {
+    if facts.leader.as_ref().is_some_and(|leader| leader.recovering) {
+        return text(
+            format!("The leader, {}, refuses clients while it loads the recovered history.", leader(facts)),
+            "The leader waits for the manifest and the idempotency keys from the object store.",
+            "This takes seconds. The leader retries for as long as the store fails.",
+            "If it lasts, check the object store.",
+        );
+    }
     let leased = facts.leader.as_ref().is_some_and(|leader| leader.holds_newest_lease);
     let waits = if leased {
         "The leader has its lease, and waits for the first entry of its term to commit."

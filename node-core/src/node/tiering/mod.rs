@@ -185,6 +185,7 @@ impl Tiering {
             local_bytes: if local_start < state.high_watermark() { self.survey.bytes } else { 0 },
             remote_bytes: state.remote().bytes(),
             local_start: local_start.get(),
+            recovering: local.is_recovering(),
             remote_end: state.upload_start().get(),
             pending_bytes,
             pending_since_us: pending_since.0,

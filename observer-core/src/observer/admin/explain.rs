@@ -215,6 +215,7 @@ impl Explainer<'_> {
                 }
             }),
             expiry_paused: report.expiry_paused,
+            recovering: report.tiering.as_ref().is_some_and(|status| status.recovering),
             tiering_error: report.tiering.as_ref().filter(|status| !status.error.is_empty()).map(|status| {
                 let runbook = if status.damaged { Runbook::ObjectDamaged } else { Runbook::ObjectStoreUnavailable };
                 (status.error.clone(), runbook)

@@ -66,6 +66,7 @@ fn healthy() -> Facts {
             shedding: false,
             stall: None,
             expiry_paused: false,
+            recovering: false,
             tiering_error: None,
             since: Some((Duration::from_secs(60), Precision::Exact)),
         }),
@@ -209,6 +210,13 @@ fn storage_is_full_if_the_leader_or_a_majority_lacks_space() {
     assert_eq!(state([DiskSpace::Low, DiskSpace::Sufficient, DiskSpace::Sufficient]), Diagnosis::StorageFull);
     assert_eq!(state([DiskSpace::Sufficient, DiskSpace::Full, DiskSpace::Full]), Diagnosis::StorageFull);
     assert_eq!(state([DiskSpace::Sufficient, DiskSpace::Full, DiskSpace::Sufficient]), Diagnosis::ServingDegraded);
+}
+
+#[test]
+fn a_partition_that_is_loading_its_history_is_not_served() {
+    let mut facts = healthy();
+    facts.leader.iter_mut().for_each(|leader| leader.recovering = true);
+    assert!(!explain(&facts).state.is_serving());
 }
 
 #[test]
