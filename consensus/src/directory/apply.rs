@@ -250,7 +250,8 @@ impl Directory {
         topic.groups = (self.next_group.get()..).take(partitions.len()).map(RaftGroupId).collect();
         self.consumer_groups.subscribe_all(consumer_groups, &topic)?;
         // The source or the predecessor may have acknowledged records that this topic lacks (I9).
-        let continues_another = topic.recovered_from.is_some() || self.topics.values().any(|known| known.name == name);
+        let is_recreated = self.purged_names.contains(&name) || self.topics.values().any(|known| known.name == name);
+        let continues_another = topic.recovered_from.is_some() || is_recreated;
         let lost_through = if continues_another { topic.created } else { LogTime::ZERO };
         for (number, nodes) in (0u32..).zip(partitions) {
             let group = self.next_group;

@@ -102,6 +102,8 @@ pub struct Directory {
     purged: VecDeque<(RaftGroupId, ReplicaId, NodeId)>,
     /// The purged topics, oldest first.
     purged_topics: VecDeque<TopicId>,
+    /// Their names, each once. A new topic with one of them is a re-created one (protocol I9).
+    purged_names: VecDeque<String>,
     feature_level: FeatureLevel,
     consumer_groups: ConsumerGroups,
     scaling: Scaling,
@@ -132,6 +134,7 @@ impl Default for Directory {
             audit: AuditLog::default(),
             purged: VecDeque::new(),
             purged_topics: VecDeque::new(),
+            purged_names: VecDeque::new(),
             feature_level: FIRST_LEVEL,
             consumer_groups: ConsumerGroups::default(),
             scaling: Scaling::default(),

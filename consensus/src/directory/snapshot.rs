@@ -92,6 +92,7 @@ impl Directory {
             audit: self.audit.records().cloned().collect(),
             operations: self.operations.iter().map(|o| Bytes::copy_from_slice(&o.to_bytes())).collect(),
             purged_topics: self.purged_topics.iter().map(|id| Bytes::copy_from_slice(&id.to_bytes())).collect(),
+            purged_names: self.purged_names.iter().cloned().collect(),
             purged: self
                 .purged
                 .iter()
@@ -163,6 +164,7 @@ impl Directory {
         }
         let purged = |r: wire::PurgedRecord| (RaftGroupId(r.raft_group_id), ReplicaId(r.replica), NodeId(r.node));
         state.purged = raw.purged.into_iter().map(purged).collect();
+        state.purged_names = raw.purged_names.into();
         for id in raw.purged_topics {
             state.purged_topics.push_back(TopicId::from_slice(&id).ok_or_else(|| invalid_record("purged topic"))?);
         }

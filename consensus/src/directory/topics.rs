@@ -159,6 +159,11 @@ impl Directory {
         if self.purged_topics.len() == MAX_PURGED_TOPICS {
             self.purged_topics.pop_front();
         }
+        self.purged_names.retain(|name| *name != topic.name);
+        if self.purged_names.len() == MAX_PURGED_TOPICS {
+            self.purged_names.pop_front();
+        }
+        self.purged_names.push_back(topic.name);
         self.purged_topics.push_back(id);
         let groups: BTreeSet<RaftGroupId> = topic.groups.into_iter().collect();
         for partition in groups.iter().filter_map(|group| self.partitions.remove(group)) {

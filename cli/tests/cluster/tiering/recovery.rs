@@ -62,6 +62,20 @@ fn a_recovery_keeps_the_promises_and_says_what_may_have_been_lost() {
     assert_eq!(json(&new, "group describe settle")["partitions"][0]["lag"], 0);
 
     a_second_recovery_uses_other_offsets(&new, &recover);
+    a_recreated_topic_does_not_void_the_keys_of_its_predecessor(&new);
+}
+
+fn a_recreated_topic_does_not_void_the_keys_of_its_predecessor(cluster: &Cluster) {
+    for is_purged in [false, true] {
+        let id = json(cluster, "topic describe ledger")["topic_id"].as_str().expect("an ID").to_owned();
+        let plan = json(cluster, "topic delete ledger");
+        json(cluster, &format!("topic delete ledger --plan {}", plan["plan"].as_str().expect("a token")));
+        if is_purged {
+            until("the purge", || (!json(cluster, "topic list --deleted").to_string().contains(&id)).then_some(()));
+        }
+        json(cluster, "topic create ledger");
+        assert_eq!(failure(cluster, "resolve ledger p3").1["outcome"], "may_be_lost");
+    }
 }
 
 fn a_second_recovery_uses_other_offsets(new: &Cluster, recover: &str) {
