@@ -8,7 +8,7 @@ use quorate_chaos::cluster::process::Signal;
 use quorate_chaos::cluster::Cluster;
 use quorate_client::{DeliveryFuture, OnGap, Producer, Reason, Record};
 
-use crate::common::{binary, kill_nodes, quorate, runtime};
+use crate::common::{binary, kill_nodes, pipe, quorate, runtime};
 
 const PARTITIONS: u32 = 4;
 const BUFFER_RECORDS: u32 = 256;
@@ -38,6 +38,8 @@ fn one_task_keeps_publishing_while_a_partition_has_no_majority() {
     assert!(refused > ROUNDS / 2, "{} buffered, {refused} refused", stuck.len());
     let keyless = runtime.block_on(async { tokio::time::timeout(LIMIT, publish_without_keys(&producer)).await });
     keyless.expect("records without a key went to a stuck partition");
+    let stuck_key = &keys[is_stuck.iter().position(|is_stuck| *is_stuck).expect("a stuck partition")];
+    no_row_passes_one_that_did_not_fit(&cluster, stuck_key);
 
     // What the producer has buffered for the stuck partitions is delivered when they return.
     cluster.dev_pid().expect("runs").signal(Signal::CONT).expect("our child");
@@ -47,6 +49,15 @@ fn one_task_keeps_publishing_while_a_partition_has_no_majority() {
         outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).all(|error| error.maybe_applied()),
         "{outcomes:?}"
     );
+}
+
+/// The rows exceed the partition's half of the default buffer.
+fn no_row_passes_one_that_did_not_fit(cluster: &Cluster, key: &str) {
+    let rows = ("x".repeat(1_000_000) + "\n").repeat(20);
+    let arguments = ["produce", "payments", "--key", key, "--keep-going", "--timeout", "10s"];
+    let done = pipe(cluster.command().args(arguments), rows.as_bytes());
+    let report = done.text() + &done.stderr;
+    assert!(report.contains("has the same record key and failed"), "{report}");
 }
 
 async fn key_of_each_partition(producer: &Producer) -> Vec<String> {
