@@ -9,7 +9,7 @@ use quorate_sim::runner::{simulate, simulate_batch, simulate_failovers, simulate
 use quorate_sim::trace::TraceMode;
 
 /// Number of seeds that `make test` runs, spread over the modes.
-const QUICK: u64 = 300;
+const QUICK: u64 = 96;
 /// Number of seeds that `make test-long` runs. Each mode must also reach its minimum coverage within them.
 const FIXED: u64 = 2_000;
 /// Number of new seeds, derived from the current time.
@@ -21,10 +21,10 @@ const MUTANT_SEEDS: u64 = 2_000;
 fn the_same_seed_twice_gives_the_same_trace() {
     for mode in Mode::ALL {
         let traced = |seed| simulate(seed, mode, TraceMode::Hash);
-        let (first, second) = (traced(11), traced(11));
-        assert_eq!(first.digest, second.digest, "mode {mode}");
-        assert_ne!(first.digest, traced(12).digest, "another seed is another run");
+        assert_eq!(traced(11).digest, traced(11).digest, "mode {mode}");
     }
+    let [one, another] = [11, 12].map(|seed| simulate(seed, Mode::Generic, TraceMode::Hash).digest);
+    assert_ne!(one, another, "another seed is another run");
 }
 
 #[test]

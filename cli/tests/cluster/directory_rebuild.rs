@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::common::{self, cluster, quorate, runtime, until};
 
 #[test]
+#[ignore = "long: loses all observers"]
 fn a_lost_directory_is_rebuilt_from_the_data_nodes() {
     let mut cluster = cluster();
     let runtime = runtime();

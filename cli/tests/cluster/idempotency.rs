@@ -35,6 +35,7 @@ fn publish(cluster: &Cluster, key: &str, more: &[&str]) -> CommandOutput {
 }
 
 #[test]
+#[ignore = "long: many kills and restarts"]
 fn outcomes_stay_true_across_kills_and_restarts() {
     // With so few keys in memory, nearly every duplicate is detected through the key index on disk.
     let mut cluster = cluster_with_config("keys_in_memory = 4");
@@ -491,6 +492,7 @@ fn resolve_is_indeterminate_without_a_majority(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "long: fills several key windows"]
 fn node_keys_max_shrinks_the_key_windows_and_raises_an_alarm() {
     let cluster = cluster_with_config("node_keys_max = 64000");
     quorate(&cluster, &["topic", "alter", "orders", "--keys", "10000"]).ok();

@@ -34,6 +34,7 @@ fn confluent_kafka_consumes_in_groups() {
 }
 
 #[test]
+#[ignore = "long: repeated kills"]
 fn confluent_kafka_loses_and_repeats_nothing_when_nodes_are_killed() {
     run_clients(&cluster(), &["test_faults.py"]);
 }

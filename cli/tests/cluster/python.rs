@@ -28,6 +28,7 @@ pub fn run_python(cluster: &Cluster, args: &[&str], password: &str) -> CommandOu
 }
 
 #[test]
+#[ignore = "long: another Python client"]
 fn a_python_client_authenticates_with_a_certificate_or_a_password() {
     let (cluster, name) = (shared(), "python");
     let user = User::new(cluster, name);

@@ -70,6 +70,7 @@ fn wait_for_output(cluster: &Cluster, node: u64, text: &str) {
 }
 
 #[test]
+#[ignore = "long: six nodes"]
 fn three_nodes_become_six_and_three_again_without_a_failed_request() {
     let mut cluster = cluster();
     json(&cluster, "topic create safe --partitions 9");

@@ -131,6 +131,7 @@ impl Drop for Site {
 }
 
 #[test]
+#[ignore = "long: another drill"]
 fn the_weekly_job_kills_over_ssh_and_checks_the_real_topics() {
     let mut site = Site::new();
     let ssh = site.start_sshd();

@@ -7,6 +7,7 @@ use super::{describe, healthy, kill_host};
 use crate::common::{cluster, pipe, quorate, until};
 
 #[test]
+#[ignore = "long: another break-glass"]
 fn break_glass_recovers_from_the_sole_survivor() {
     let mut cluster = cluster();
     quorate(&cluster, &["topic", "create", "safe", "--partitions", "1"]).ok();

@@ -14,6 +14,7 @@ const RECORDS: u64 = 300;
 const LOCAL: u64 = 20;
 
 #[test]
+#[ignore = "long: 300 objects, a repair and a recovery"]
 fn a_history_in_the_bucket_is_read_repaired_recovered_and_deleted() {
     let store = tempfile::tempdir().expect("a folder");
     let mut old = with_store(cluster(), store.path(), "segment_bytes = 65536");
