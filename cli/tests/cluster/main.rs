@@ -33,4 +33,5 @@ mod tiering;
 mod tutorial;
 mod upgrade;
 mod wal_damage;
+mod whole_product;
 mod why;

@@ -36,7 +36,12 @@ impl<'a> User<'a> {
         let (ca, folder) = (cluster.files().ca(), cluster.files().certificates(name));
         let [ca, out] = [&ca, &folder].map(|path| path.to_str().expect("UTF-8"));
         quorate(cluster, &["cert", "issue", "--ca", ca, "--user", name, "--out", out, "--force"]).ok();
-        Self { cluster, profile: folder.join("profile.toml") }
+        Self::existing(cluster, name)
+    }
+
+    /// A user that has a certificate already, such as `admin`.
+    pub fn existing(cluster: &'a Cluster, name: &str) -> Self {
+        Self { cluster, profile: cluster.files().certificates(name).join("profile.toml") }
     }
 
     pub fn security(&self) -> SecurityConfig {
