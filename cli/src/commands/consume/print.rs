@@ -245,7 +245,7 @@ mod tests {
             timestamp: LogTime(7),
             key_created_at: None,
             not_after: Some(LogTime(9)),
-            log_time: LogTime(0),
+            log_time: LogTime(9_000),
             leader_epoch: Term(3),
         })
     }
@@ -261,7 +261,7 @@ mod tests {
     fn every_part_can_be_printed() {
         let mut out = Vec::new();
         Template::parse("%p/%o %k %i [%h] 100%%\\t%T").expect("parses").render(&record(), &mut out);
-        assert_eq!(String::from_utf8_lossy(&out), "2/41 k k:1 [n=1,n=2] 100%\t1970-01-01 00:00:00.000Z\n");
+        assert_eq!(String::from_utf8_lossy(&out), "2/41 k k:1 [n=1,n=2] 100%\t1970-01-01 00:00:00.009Z\n");
         assert!(Template::parse("%x").is_err() && Template::parse("%").is_err());
     }
 
