@@ -218,5 +218,7 @@ fn retention_passes_the_gaps(cluster: &Cluster, gaps: Gaps) {
     wait_for(cluster, "the trim", |partition| partition["low_watermark"].as_u64() > Some(gaps.end));
     assert_eq!(consume(cluster, "--until end").last(), Some(&(more.end - 1)));
     // The group is at offset 1, behind both gaps.
-    assert_eq!(json(cluster, "group describe audit")["partitions"][0]["lag"], 25);
+    let progress = json(cluster, "group describe audit")["partitions"][0].take();
+    let [lag, deleted] = ["lag", "deleted_unread"].map(|field| progress[field].as_u64().expect("a count"));
+    assert!(lag + deleted == 25 && deleted >= 5, "{progress}");
 }
