@@ -56,10 +56,10 @@ def test_retention_is_described_and_altered():
     assert retention() == ("-1", "-1")
     fill(topic, 1, 1)
     change("retention.ms", "600000")
-    pending = quorate_json("topic", "describe", topic)
+    [pending] = quorate_json("topic", "describe", topic)
     assert (pending["retention_age_ms"], pending["enforced"]["retention_age_ms"]) == (600_000, None)
     change("retention.ms", "-1")
-    assert "enforced" not in quorate_json("topic", "describe", topic)
+    assert "enforced" not in quorate_json("topic", "describe", topic)[0]
     change("retention.ms", "600000")
     change("retention.bytes", "5000000")
     assert retention() == ("600000", "5000000")
