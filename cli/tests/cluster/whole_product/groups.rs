@@ -7,7 +7,7 @@ use rand::seq::IteratorRandom;
 use rand::Rng;
 
 use super::ledger::{Need, Place, Progress};
-use super::records::parse_record;
+use super::records::{parse_record, publish};
 use super::world::{World, TOPIC};
 use crate::common::{until, CommandOutput};
 
@@ -17,8 +17,13 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Receives some records, and acknowledges, fails, dead-letters or keeps each.
 pub fn consume(world: &mut World) {
+    let limit = world.rng.random_range(2..=8);
+    consume_at_most(world, limit);
+}
+
+fn consume_at_most(world: &mut World, limit: usize) {
     let World { client, runtime, ledger, rng, .. } = world;
-    let count = ledger.places(NATIVE, Need::Waiting).len().min(rng.random_range(2..=8));
+    let count = ledger.places(NATIVE, Need::Waiting).len().min(limit);
     runtime.block_on(async {
         let mut member = client.consumer(TOPIC).group(NATIVE).start_at(StartAt::Earliest).build().await.expect("joins");
         let mut kept = Vec::new();
@@ -68,6 +73,9 @@ pub fn consume_with_kafka(world: &mut World) {
 
 /// Moves the native group to a record, in one partition.
 pub fn reset(world: &mut World) {
+    // This leaves acknowledgements above the committed offsets, which a reset can get wrong.
+    (0..3).for_each(|_| publish(world));
+    consume_at_most(world, usize::MAX);
     let Some(&(partition, to)) = world.ledger.log.keys().choose(&mut world.rng) else { return };
     if world.ledger.places(NATIVE, Need::Done).is_empty() || !world.ledger.has_consumed(NATIVE) {
         return;
