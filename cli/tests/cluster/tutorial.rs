@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::{binary, cluster, CommandOutput};
+use crate::common::{binary, cluster, until, CommandOutput};
 
 /// A `$` line of a `console` block, with the output lines below it.
 struct Step {
@@ -64,7 +64,11 @@ fn follow(page: &str) {
         let mut shell = Command::new("bash");
         shell.args(["-c", &format!("exec 2>&1; set -o pipefail; {command}")]).current_dir(folder.path());
         shell.env("PATH", &path).env("QUORATE_OBSERVERS", cluster.observers().join(","));
-        let done = CommandOutput::from(shell.output().expect("bash runs"));
+        // A handoff is refused if a busy machine delays it by 1 s. The error tells the user to repeat it.
+        let done = until(&command, || {
+            let done = CommandOutput::from(shell.output().expect("bash runs"));
+            (!done.text().starts_with("error: LAGGING")).then_some(done)
+        });
         let actual = done.text();
         assert!(done.status.success(), "$ {command}\n{actual}");
         if !shows(&output, &actual) {
