@@ -150,9 +150,11 @@ fn assert_remote_read_is_refused(cluster: &Cluster) {
 fn a_wrong_secret_or_bucket_is_reported_and_the_node_serves() {
     let Some(s3) = Seaweed::start() else { return };
     // SeaweedFS takes a write to a missing bucket for an attempt to create it, which this user may not.
-    for (bucket, secret, code) in
-        [("history", "another-secret", "SignatureDoesNotMatch"), ("histroy", SECRET, "AccessDenied")]
-    {
+    // The check at start-up begins with a write, and the leader with a read of the store's marker.
+    for (bucket, secret, code, read_code) in [
+        ("history", "another-secret", "SignatureDoesNotMatch", "SignatureDoesNotMatch"),
+        ("histroy", SECRET, "AccessDenied", "NoSuchBucket"),
+    ] {
         let cluster = start(&s3_url(bucket, s3.address()), keys(secret));
         let refused = run(&mut lint(&cluster));
         assert!(refused.code() == 2 && refused.stderr.contains(code), "{}", refused.stderr);
@@ -163,7 +165,7 @@ fn a_wrong_secret_or_bucket_is_reported_and_the_node_serves() {
         json(&cluster, "topic create ledger --tiered --local-retention-bytes 1MiB");
         publish(&cluster, 0..40);
         wait_for(&cluster, "the leader reports it", |partition| {
-            partition["tiering"]["error"].to_string().contains(code)
+            partition["tiering"]["error"].to_string().contains(read_code)
         });
         assert_reads(&cluster, "--from earliest", 0..40);
     }
