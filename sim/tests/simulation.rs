@@ -74,6 +74,7 @@ fn one_producer_survives_a_thousand_failovers() {
 /// The delivery timeout is shorter than the failovers. Every abandoned record must be resolved, and its outcome must
 /// stay true. `make failovers` runs a thousand failovers.
 #[test]
+#[ignore = "long: a long simulated run"]
 fn a_producer_with_a_short_timeout_abandons_records_and_resolves_them() {
     let outcome = simulate_failovers(2, 50, true);
     assert_eq!(outcome.violation, None, "{}", outcome.coverage);

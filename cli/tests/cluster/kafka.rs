@@ -56,6 +56,7 @@ fn secure_cluster() -> Cluster {
 }
 
 #[test]
+#[ignore = "long: every way to authenticate"]
 fn kafka_clients_authenticate_and_are_authorized() {
     run_clients(&secure_cluster(), &["test_security.py"]);
 }

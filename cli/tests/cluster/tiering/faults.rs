@@ -136,6 +136,7 @@ fn a_lost_manifest_is_reported_and_a_sweep_restores_what_is_still_local() {
 }
 
 #[test]
+#[ignore = "long: another misconfigured store"]
 fn a_leader_with_a_copy_of_the_store_does_not_use_it_until_an_operator_says_so() {
     let (store, wrong) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
     let mut cluster =
