@@ -61,7 +61,9 @@ impl ResetPlans {
         let reversed = groups.check_reset(&group, topic, request.undo)?;
         check_new_offsets(&group, &request.partitions, reversed)?;
         let epoch = groups.epoch_of(&group, topic.id);
-        let (topic, target, undo) = (topic.id, request.target.clone(), request.undo);
+        let topic = topic.id;
+        let target = request.target.clone();
+        let undo = request.undo;
         let partitions = request.partitions.clone();
         let basis = format!("reset {group} {epoch} {topic} {target} {undo} {partitions:?}");
         let token = plan_token::issue(&basis, state.clock.read(now));
